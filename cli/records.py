@@ -1,6 +1,7 @@
 """Records that combine the managers' responses for display, and the request to deploy a stack (pure)."""
 
 from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
@@ -13,6 +14,9 @@ from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.objects import Network, Node, Revision, Service, Task
 from pyswarm.proto.model.spec import ConfigSpec, SecretSpec, ServiceSpec
 from pyswarm.proto.v1.control_pb2 import ServiceStatus
+
+if TYPE_CHECKING:
+    from pyswarm.proto.model.releases import ReleaseOptions
 
 
 class ServiceRow(Struct, frozen=True):
@@ -99,9 +103,8 @@ class StackDeploy(Struct, frozen=True):
     recreated_services: frozenset[str] = frozenset()
     restarted_services: frozenset[str] = frozenset()
     unchanged_since: int = 0
-    is_undoable: bool = False
-    amends: bool = False
     joined_names: frozenset[str] = frozenset()
+    options: "ReleaseOptions | None" = None
 
     @property
     def renewed_services(self) -> frozenset[str]:
@@ -110,9 +113,8 @@ class StackDeploy(Struct, frozen=True):
 
 
 class StackResult(Struct, frozen=True):
-    """`version` is the store's version after the deploy. `is_recorded` is true if the stack has a new deployment."""
+    """What a submitted release does in all its stages. `release` is its number; 0 if there is nothing to wait for."""
 
     changes: tuple[StackChange, ...]
     warnings: tuple[str, ...]
-    version: int
-    is_recorded: bool
+    release: int

@@ -27,6 +27,9 @@ PEERS_NEED_CAPABILITY_FLAGS: Final = True
 MANAGERS_MAY_LACK_TICKET_KEY: Final = True
 """In a cluster that was created before 0.3.0, they sign image tickets only with the root's key."""
 
+MANAGERS_LACK_RELEASES: Final = True
+"""They refuse `ApplyStackRequest.options`, and store no release, so `stack deploy` follows the services itself."""
+
 
 def managers_ignore_port_labels(labels: Collection[str]) -> bool:
     """They would store a label that restricts a port, and open the port. A request's `has_port_labels` stops them."""
@@ -76,3 +79,6 @@ CLIENTS_NEED_SUPPORT_FLAGS: Final = True
 """They take a response without `can_store`, `is_retainable` or `keeps_all` for that of a daemon which lacks the
 feature. This release's clients ignore the flags.
 """
+
+CLIENTS_STAGE_UP: Final = True
+"""Their `up` would apply its own stages and undo. It sets `ApplyStackRequest.is_staged_by_client`, and is refused."""

@@ -85,6 +85,8 @@ class BlockingClient:
     build = _blocking(Client.build)
     deploy = _blocking(Client.deploy)
     rollback_stack = _blocking(Client.rollback_stack)
+    promote = _blocking(Client.promote)
+    history = _blocking(Client.history)
     remove_stack = _blocking(Client.remove_stack)
 
     services = _blocking(Client.services)

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from pyswarm.cli.api.arguments import FilePath, require_booleans, require_strings, string_mapping
 from pyswarm.cli.api.execution import ExecResult, execute
 from pyswarm.cli.api.projects import ProjectSource, load, removes_orphans, up_without_questions
-from pyswarm.cli.api.remedies import DEPLOY_FLAGS, naming_arguments
+from pyswarm.cli.api.remedies import DEPLOY_FLAGS, PROMOTE_FLAGS, naming_arguments
 from pyswarm.cli.api.resources import ResourceClient
 from pyswarm.cli.client import control, event_following
 from pyswarm.cli.client.nodes.requirements import unmet_needs
@@ -32,13 +32,14 @@ from pyswarm.cli.commands.services.logs import find_log_sources, read_logs
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.commands.stacks.deploy import submit_stack
 from pyswarm.cli.commands.stacks.inputs import Inputs
+from pyswarm.cli.commands.stacks.release_waits import routed_services, wait_for_success
 from pyswarm.cli.commands.stacks.request import read_request
 from pyswarm.cli.flags.service_spec import new_spec
 from pyswarm.cli.progress.follow import prepare_goal
 from pyswarm.cli.projects.building.builds import ImageBuild
 from pyswarm.cli.projects.images import build_images, find_images
 from pyswarm.cli.projects.summary import Summary
-from pyswarm.cli.records import ServiceRow, StackChange
+from pyswarm.cli.records import ServiceRow, StackChange, StackResult
 from pyswarm.cli.settings import Settings, select_settings
 from pyswarm.common.clients.image_pinning import ALWAYS, NEVER
 from pyswarm.common.clock import SYSTEM_CLOCK
@@ -46,6 +47,7 @@ from pyswarm.common.concurrency.timeouts import wait_shielded
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.printable import escape_text
 from pyswarm.common.rules.convergence.model import Goal
+from pyswarm.common.rules.releases import StackHistory
 from pyswarm.common.rules.tasks.log_deduplication import split_into_lines
 from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, OutcomeUnknown, SwarmError, Unavailable
@@ -122,6 +124,7 @@ class Client(ResourceClient):
         upload_data: bool | None = None,
         prefer_local: bool | None = None,
         discard_writes: bool = False,
+        overwrite_hand_changes: bool = False,
         wait: bool = True,
         timeout: float | None = None,
     ) -> UpResult:
@@ -135,6 +138,7 @@ class Client(ResourceClient):
             upload_data=upload_data,
             prefer_local=prefer_local,
             discard_writes=discard_writes,
+            overwrite_hand_changes=overwrite_hand_changes,
         )
         if timeout is not None and not timeout > 0:
             raise InvalidArgument(f"the timeout must be positive, not {timeout}", remedy="Omit it for no limit.")
@@ -147,6 +151,7 @@ class Client(ResourceClient):
             accepts_moves=upload_data is False,
             prefers_local=prefer_local,
             discard_writes=discard_writes,
+            reverts_hand_changes=overwrite_hand_changes,
             wait=wait,
             wait_seconds=timeout or 0.0,
         )
@@ -211,15 +216,40 @@ class Client(ResourceClient):
         inputs = Inputs([os.fspath(path) for path in (file, *more_files)], [os.fspath(path) for path in env_files])
         with naming_arguments(DEPLOY_FLAGS):
             request = read_request(inputs, stack, None)
-            changes, goals, routed = await submit_stack(
-                self._settings, self, request, prune=prune, resolve=ALWAYS, with_logins=False, detach=not wait
+            result = await submit_stack(self._settings, self, request, prune=prune, resolve=ALWAYS, with_logins=False)
+        return await self._changes_of(stack, result, wait=wait)
+
+    async def rollback_stack(self, name: str, *, to: int = 0, wait: bool = False) -> list[StackChange]:
+        """Return a stack to an earlier release, as `pyswarm stack rollback` does."""
+        require_booleans(wait=wait)
+        result = await self.releases.rollback(name, to=to)
+        echo_warnings(result.warnings)
+        return await self._changes_of(name, result, wait=wait)
+
+    async def promote(
+        self, source: str, target: str, *, release: int = 0, overwrite_hand_changes: bool = False, wait: bool = True
+    ) -> list[StackChange]:
+        """Deploy the images of one stack's release to another, as `pyswarm stack promote` does."""
+        require_booleans(overwrite_hand_changes=overwrite_hand_changes, wait=wait)
+        with naming_arguments(PROMOTE_FLAGS):
+            result = await self.releases.promote(
+                source, target, release=release, reverts_hand_changes=overwrite_hand_changes
             )
-        if wait and goals:
-            await wait_for_goals(self, goals, quiet=True, stack=stack)
-        if wait and routed:  # the command only warns of an unserved route, which a program would not notice
-            overview = await wait_until_served(self, routed, timeout_seconds=_ROUTE_WAIT_SECONDS, quiet=True)
-            echo_overview(overview, quiet=True)
-        return list(changes)
+        echo_warnings(result.warnings)
+        return await self._changes_of(target, result, wait=wait)
+
+    async def history(self, stack: str) -> StackHistory:
+        """Return a stack's releases, its changes by hand and its lock."""
+        return await self.releases.history(stack)
+
+    async def _changes_of(self, stack: str, result: StackResult, *, wait: bool) -> list[StackChange]:
+        if wait:
+            await wait_for_success(self, stack, result, quiet=True)
+            # The command only warns of an unserved route, which a program would not notice.
+            if routed := await routed_services(self, stack, result):
+                overview = await wait_until_served(self, routed, timeout_seconds=_ROUTE_WAIT_SECONDS, quiet=True)
+                echo_overview(overview, quiet=True)
+        return list(result.changes)
 
     async def services(self, names: Sequence[str] = (), *, stack: str = "", one_offs: bool = False) -> list[ServiceRow]:
         """Return the named services, those of a stack, or by default all."""

@@ -21,6 +21,7 @@ from pyswarm.cli.projects.loading import ProjectOptions, load_project
 from pyswarm.cli.projects.selection import is_switched_on
 from pyswarm.cli.projects.summary import Summary
 from pyswarm.cli.settings import Settings
+from pyswarm.common.rules.releases import describe_overwriting
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 
 ProjectSource = FilePath | Mapping[str, Any]
@@ -112,6 +113,9 @@ def _refuse_questions(questions: Questions) -> None:
     if questions.moves:
         risk = "\n".join(questions.moves)
         remedy = "Pass upload_data=False to start with empty volumes, or run `pyswarm up` to see the choices."
+    elif questions.hand_changes:
+        risk = describe_overwriting(questions.hand_changes)
+        remedy = "Make the same changes in the project, or pass overwrite_hand_changes=True."
     elif questions.uploads:
         risk = describe_uploads(questions.uploads)
         remedy = "Pass upload_data=False to start with empty volumes, or upload_data=True to copy the data."

@@ -26,6 +26,7 @@ DEPLOY_FLAGS: Final = {
     "--env-file {}": 'env_files=["{}"]',
     **{flag: f"pyswarm stack deploy {flag}" for flag in ("--secrets", "--recursive", "--skip", "--network")},
 }
+PROMOTE_FLAGS: Final = {"--yes": "overwrite_hand_changes=True", "--release": "release"}
 REMOVE_NODE_FLAGS: Final = {"--force": "force=True"}
 
 _COMMAND_OR_FLAG: Final = re.compile(

@@ -6,7 +6,7 @@ the managers of a context (`cli/contexts`), or else to the local manager over it
 What only one or two methods need is imported there: every command that calls a manager loads this module.
 """
 
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -30,6 +30,7 @@ from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import registry_pb2, types_pb2
 
 if TYPE_CHECKING:
+    from pyswarm.cli.library.releases import Releases
     from pyswarm.proto.v1 import control_pb2_grpc, logs_pb2, logs_pb2_grpc, raft_pb2, raft_pb2_grpc
 
 T = TypeVar("T")
@@ -280,6 +281,12 @@ class ControlClient:
 
     # -- stacks
 
+    @property
+    def releases(self) -> "Releases":
+        from pyswarm.cli.library.releases import Releases
+
+        return Releases(self.channel)
+
     async def apply_stack(
         self,
         name: str,
@@ -300,9 +307,7 @@ class ControlClient:
 
     async def deploy_stack(self, deploy: StackDeploy) -> StackResult:
         """Like `apply_stack`, with all options and the full result."""
-        response = await self._stub.ApplyStack(_apply_request(deploy), timeout=CALL_TIMEOUT_SECONDS)
-        changes = tuple(StackChange(c.id, c.name, c.action, c.kind) for c in response.changes)
-        return StackResult(changes, tuple(response.warnings), response.version, response.is_recorded)
+        return await self.releases.submit(deploy)
 
     async def plan_stack(
         self,
@@ -322,22 +327,7 @@ class ControlClient:
 
     async def plan_deploy(self, deploy: StackDeploy) -> pb.StackPlan:
         """Return what `deploy_stack` would do."""
-        return await self._stub.PlanStack(_apply_request(deploy), timeout=CALL_TIMEOUT_SECONDS)
-
-    async def rollback_stack(
-        self,
-        name: str,
-        *,
-        undo: bool = False,
-        unchanged_since: int = 0,
-        warn: Callable[[Sequence[str]], None] | None = None,
-    ) -> list[StackChange]:
-        """`RollbackStackRequest` describes the options. `warn` is called with the managers' warnings."""
-        request = pb.RollbackStackRequest(name=name, undo=undo, unchanged_since=unchanged_since)
-        response = await self._stub.RollbackStack(request, timeout=CALL_TIMEOUT_SECONDS)
-        if warn is not None:
-            warn(response.warnings)
-        return [StackChange(change.id, change.name, change.action, change.kind) for change in response.changes]
+        return await self.releases.plan(deploy)
 
     async def remove_stack(self, name: str) -> list[StackChange]:
         response = await self._stub.RemoveStack(pb.RemoveStackRequest(name=name), timeout=CALL_TIMEOUT_SECONDS)
@@ -409,32 +399,6 @@ def _decode_for_update(message: Any, record: type[R]) -> R:
 
 def _login_messages(logins: Mapping[str, Login] | None) -> dict[str, registry_pb2.RegistryLogin]:
     return {registry: to_message(login, registry_pb2.RegistryLogin) for registry, login in (logins or {}).items()}
-
-
-def _apply_request(deploy: StackDeploy) -> pb.ApplyStackRequest:
-    return pb.ApplyStackRequest(
-        name=deploy.name,
-        services=[to_message(spec, types_pb2.ServiceSpec) for spec in deploy.services],
-        secrets=[pb.NewSecret(spec=to_message(s, types_pb2.SecretSpec), data=s.data) for s in deploy.secrets],
-        configs=[to_message(spec, types_pb2.ConfigSpec) for spec in deploy.configs],
-        networks=[to_message(spec, types_pb2.NetworkSpec) for spec in deploy.networks],
-        leaves_networks=deploy.leaves_networks,
-        removes_route_options=previous_release.MANAGERS_NEED_CLIENT_FLAGS,
-        kept_secrets=sorted(deploy.policy.kept_secrets),
-        rotated_secrets=sorted(deploy.policy.rotated_secrets),
-        rotates_configs=deploy.policy.rotates_configs and bool(deploy.configs),
-        prune=deploy.prune,
-        logins=_login_messages(deploy.logins),
-        retained_services=sorted(deploy.retained_services),
-        recreated_services=sorted(deploy.recreated_services),
-        restarted_services=sorted(deploy.restarted_services),
-        unchanged_since=deploy.unchanged_since,
-        is_undoable=deploy.is_undoable,
-        amends=deploy.amends,
-        may_open_loopback_ports=True,
-        has_port_labels=any(previous_release.managers_ignore_port_labels(spec.labels) for spec in deploy.services),
-        joined_names=sorted(deploy.joined_names),
-    )
 
 
 @asynccontextmanager

@@ -25,8 +25,8 @@ from pyswarm.proto.v1.control_pb2 import ExplainNodeLossRequest
 @click.command(
     cls=Command,
     help=(
-        "Explain the state of a task, a service or a node. Shows the result of each scheduler filter per node, the "
-        "events that led to the state, and suggested fixes. Specify a task by its ID or as SERVICE.SLOT. "
+        "Explain the state of a task, a service, a stack or a node. Shows the result of each scheduler filter per "
+        "node, the events that led to the state, and suggested fixes. Specify a task by its ID or as SERVICE.SLOT. "
         "With --without or --each, predict what the loss of nodes would do instead; nothing is changed."
     ),
 )
@@ -34,13 +34,13 @@ from pyswarm.proto.v1.control_pb2 import ExplainNodeLossRequest
 @click.option("--without", multiple=True, metavar="NODE", help="Predict the loss of this node; may be repeated")
 @click.option("--drained", is_flag=True, help="With --without: assume that the nodes are drained and demoted, not lost")
 @click.option("--each", is_flag=True, help="List the single points of failure among all nodes, or those of --without")
-@click.argument("name", metavar="[TASK|SERVICE|NODE]", required=False)
+@click.argument("name", metavar="[TASK|SERVICE|STACK|NODE]", required=False)
 @pass_settings
 def why(settings: Settings, format_: str, without: Sequence[str], drained: bool, each: bool, name: str | None) -> None:
     if drained and (each or not without):
         raise click.UsageError("--drained requires --without, and cannot be combined with --each")
     if name is None and not (without or each):
-        raise click.UsageError("Missing argument 'TASK|SERVICE|NODE'.")
+        raise click.UsageError("Missing argument 'TASK|SERVICE|STACK|NODE'.")
     if name is None:
         report = query_with(connect(settings), lambda client: _predict(client, without, drained=drained, each=each))
         _echo_prediction(report, format_, each=each)

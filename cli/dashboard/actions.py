@@ -1,4 +1,4 @@
-"""Decide which actions the dashboard offers for a service or a node, and why any are disabled (pure).
+"""Decide which actions the dashboard offers for a service, a stack or a node, and why any are disabled (pure).
 
 The managers enforce roles; these rules only predict their answer. perform.py carries out the actions.
 """
@@ -16,7 +16,7 @@ from pyswarm.proto.model.objects import Node, Service
 from pyswarm.proto.model.states import Availability, UpdateState
 from pyswarm.proto.model.users import UserRole
 
-ActionName = Literal["scale", "restart", "rollback", "pause", "resume", "drain", "activate"]
+ActionName = Literal["scale", "restart", "rollback", "pause", "resume", "drain", "activate", "rollback-stack"]
 
 REPLICAS: Final = "{replicas}"
 """The placeholder for the number that the user types, in the command line shown for `scale`."""
@@ -118,6 +118,21 @@ def _rollback_changes(service: Service) -> str:
     visible = [line.removeprefix("task_template.").removeprefix("container_spec.") for line in lines[:_CHANGES_MAX]]
     more = [f"and {len(lines) - len(visible):,} more"] if len(lines) > len(visible) else []
     return "\n".join([*visible, *more]) or "The previous spec is the same as the current one."
+
+
+def stack_rollback(view: ClusterView, stack: str, release: int) -> Action:
+    """Its `version` is the release's number."""
+    return Action(
+        name="rollback-stack",
+        label="Roll back",
+        question=f"Return stack {stack} on {view.name} to release {release}?",
+        effect="Its services return to that release, also where they were changed by hand. No one-time step runs, "
+        "and data stays as it is.",
+        command=f"{view.command} stack rollback --to {release} {shlex.quote(stack)}",
+        target_id=stack,
+        version=release,
+        refusal=write_refusal(view.viewer) or view.outage,
+    )
 
 
 def node_actions(view: ClusterView, node: Node) -> list[Action]:

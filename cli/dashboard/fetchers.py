@@ -38,6 +38,7 @@ _UNCHANGED_SECONDS: Final = 30.0
 """Results that are refreshed after each cluster change are also refreshed at this interval when nothing changes."""
 _WHY_SECONDS: Final = 1.0
 _RAFT_SECONDS: Final = 2.0
+_RELEASES_SECONDS: Final = 2.0
 _LIST_SECONDS: Final = 5.0
 _NODES_SECONDS: Final = 30.0
 """The interval of queries that the managers relay to nodes."""
@@ -60,6 +61,8 @@ def follow(query: records.Query[Any], client: ControlClient, mirror: Mirror) -> 
         case records.RestrictionQuery():
             fetch = partial(_restriction, client, mirror, query.service_id)
             return _after_each_change(mirror, fetch, min_seconds=_WHY_SECONDS)
+        case records.ReleasesQuery():
+            return _periodically(_RELEASES_SECONDS, partial(client.releases.history, query.stack))
         case records.SinglePointsQuery():
             return _periodically(_SINGLE_POINTS_SECONDS, partial(single_points, client))
         case records.RaftQuery():

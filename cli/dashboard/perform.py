@@ -20,12 +20,21 @@ async def perform(client: ControlClient, viewer: Viewer, action: ActionRequest) 
     try:
         if action.name in ("drain", "activate"):
             return await _change_node(client, action)
+        if action.name == "rollback-stack":
+            return await _roll_back_stack(client, action.target_id, action.version)
         return await _change_service(client, action)
     except OutOfSequence as error:
         raise OutOfSequence(
             "Nothing was done, because the service or node has changed since this dialog was opened",
             remedy="Close the dialog, check the page, and try again.",
         ) from error
+
+
+async def _roll_back_stack(client: ControlClient, stack: str, release: int) -> str:
+    result = await client.releases.rollback(stack, to=release)
+    return " ".join(
+        [f"Returning stack {stack} to release {release}.", *(f"Warning: {text}" for text in result.warnings)]
+    )
 
 
 async def _change_node(client: ControlClient, action: ActionRequest) -> str:

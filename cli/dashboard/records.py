@@ -14,6 +14,7 @@ from pyswarm.cli.view.services.routes import RouteOverview
 from pyswarm.cli.view.table import Row
 from pyswarm.cli.view.volumes.backup_problems import BackupOverview
 from pyswarm.common.audit_record import Record
+from pyswarm.common.rules.releases import StackHistory
 from pyswarm.proto.model.node_loss import NodeLossReport
 from pyswarm.proto.model.objects import Config, Node, Secret
 from pyswarm.proto.model.users import UserRole
@@ -112,6 +113,10 @@ class WhyQuery(Query[control_pb2.Explanation], frozen=True):
     """`pyswarm why` for the task, service or node with this id or name."""
 
     id: str
+
+
+class ReleasesQuery(Query[StackHistory], frozen=True):
+    stack: str
 
 
 class SinglePointsQuery(Query[NodeLossReport], frozen=True):

@@ -16,14 +16,13 @@ from pyswarm.cli.records import ServiceRow, TaskList
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.concurrency.retry import RECONNECT, Retries
 from pyswarm.common.concurrency.timeouts import time_limit
-from pyswarm.common.rules.convergence.deadline import Clocks, apply_deadline, is_active
+from pyswarm.common.rules.convergence.deadline import Clocks, evaluate_together
 from pyswarm.common.rules.convergence.model import Convergence, Goal, Observation, ServiceProgress, Timers
-from pyswarm.common.rules.convergence.verdict import evaluate, exit_counts, is_unchanged
-from pyswarm.common.rules.convergence.watch import Watch, is_listening
+from pyswarm.common.rules.convergence.verdict import goal_before_request, is_unchanged
 from pyswarm.common.rules.node_names import node_references
 from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError, Unavailable
 from pyswarm.proto.model.objects import DOCKER_RUNTIME, Task
-from pyswarm.proto.model.states import NodeState, TaskState
+from pyswarm.proto.model.states import NodeState
 
 READ_INTERVAL_SECONDS = 0.1
 """Minimum time between two reads, so that a burst of commits does not become a burst of reads."""
@@ -33,20 +32,7 @@ async def prepare_goal(client: ControlClient, service_id: str, name: str, *, is_
     """Return a goal for a request that is about to be made, so that earlier failures and updates are ignored."""
     row = (await client.services([service_id]))[0]
     task_list = await client.tasks(service_ids=[service_id])
-    dead = frozenset(task.id for task in task_list.tasks if task.state.is_terminal)
-    running = frozenset(task.id for task in task_list.tasks if task.state is TaskState.RUNNING)
-    watch = Watch(was_listening=is_listening(task_list.tasks), exempt_ids=running)
-    exits = exit_counts(row.service, task_list.tasks)
-    return Goal(
-        service_id,
-        name,
-        row.service.update_status,
-        dead,
-        is_rollback,
-        watch=watch,
-        previous_exits=exits,
-        previous_spec=row.service.spec,
-    )
+    return replace(goal_before_request(row.service, task_list.tasks), name=name, is_rollback=is_rollback)
 
 
 async def follow(client: ControlClient, goals: Sequence[Goal], reporter: Reporter, *, stack: str = "") -> list[str]:
@@ -70,8 +56,7 @@ class _Follower:
         self._goals = goals
         self._reporter = reporter
         self._stack = stack
-        self._timers = {goal.service_id: Timers() for goal in goals}
-        self._clocks: dict[str, Clocks | None] = dict.fromkeys(self._timers)
+        self._stopwatches: dict[str, tuple[Timers, Clocks | None]] = {}
         self._retry = Retries(RECONNECT)
         self.warnings: list[str] = []
 
@@ -123,20 +108,7 @@ class _Follower:
         now = SYSTEM_CLOCK.monotonic()
         changed_nothing = all(is_unchanged(goal, observations[goal.service_id]) for goal in self._goals)
         goals = [replace(goal, changed_nothing=changed_nothing) for goal in self._goals]
-        verdicts = [evaluate(goal, observations[goal.service_id], self._timers[goal.service_id], now) for goal in goals]
-        unfinished = frozenset(v.progress.name for v in verdicts if v.progress.outcome is Convergence.WORKING)
-        is_any_active = any(is_active(v, observations[g.service_id]) for g, v in zip(goals, verdicts, strict=True))
-        for index, goal in enumerate(self._goals):
-            key = goal.service_id
-            self._timers[key] = verdicts[index].timers
-            verdicts[index], self._clocks[key] = apply_deadline(
-                verdicts[index],
-                observations[key],
-                self._clocks[key],
-                now,
-                unfinished=unfinished,
-                is_any_active=is_any_active,
-            )
+        verdicts, self._stopwatches = evaluate_together(goals, observations, self._stopwatches, now)
         recheck_times = [verdict.recheck_at for verdict in verdicts if verdict.recheck_at is not None]
         return [verdict.progress for verdict in verdicts], min(recheck_times, default=None)
 

@@ -1,20 +1,16 @@
-"""Decide when a project's one-time steps, such as migrations, run again, and what must wait for them (pure).
+"""Decide when a project's one-time steps, such as migrations, run again (pure).
 
-The managers apply `depends_on` only to a service's first start, so `up` orders later changes itself. Whether a step is
-outdated follows from stored tasks, so the next `up` finishes what an interrupted or partial one has left.
+Whether a step is outdated follows from stored tasks, so the next `up` finishes what a partial one has left.
 """
 
 from collections.abc import Collection, Mapping, Sequence
-from graphlib import TopologicalSorter
 from operator import attrgetter
 
-from msgspec.structs import replace
-
-from pyswarm.cli.records import StackDeploy, TaskList
+from pyswarm.cli.records import TaskList
 from pyswarm.common.rules.storage.mount_claims import data_mounts
 from pyswarm.common.rules.tasks.restart_tracker import earlier_of
 from pyswarm.common.rules.tasks.slot_history import without_history
-from pyswarm.common.specs.start_dependencies import awaited_steps, reachable, with_dependencies
+from pyswarm.common.specs.start_dependencies import awaited_steps, with_dependencies
 from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.spec import ServiceSpec, TaskSpec
 from pyswarm.proto.model.states import TaskState, UpdateState
@@ -48,71 +44,6 @@ def outdated_steps(
             elif _has_other_data(deployed[name], planned[name].task_template, tasks, since=ran_at):
                 reasons.setdefault(step, f"{name} has other data")
     return reasons
-
-
-def stages_of(
-    deploy: StackDeploy,
-    *,
-    steps: Collection[str],
-    changed: Collection[str],
-    unfinished: Collection[str],
-    existing: Collection[str],
-    pulling: Collection[str] = (),
-) -> list[StackDeploy]:
-    """Split a deploy, so that a step runs once its dependencies are up, and completes before its dependents change.
-
-    `changed` are the services that the deploy creates or changes, and `unfinished` those that are not up. Each stage
-    includes the earlier ones, and the last is the whole deploy. The services that are `pulling` a new image come
-    before their dependents too, which a failed download then leaves alone.
-    """
-    numbers = _stage_numbers(
-        deploy.services, steps=steps, pending={*changed, *unfinished}, existing=existing, pulling=pulling
-    )
-    last = max((number for name, number in numbers.items() if name in changed), default=0)
-    stages = []
-    for stage in range(last + 1):
-        later = frozenset(name for name, number in numbers.items() if stage < min(number, last))
-        stages.append(
-            replace(
-                deploy,
-                services=[spec for spec in deploy.services if spec.name not in later],
-                retained_services=deploy.retained_services | later,
-                recreated_services=frozenset(name for name in deploy.recreated_services if numbers[name] == stage),
-                restarted_services=frozenset(name for name in deploy.restarted_services if numbers[name] == stage),
-            )
-        )
-    return stages
-
-
-def _stage_numbers(
-    specs: Sequence[ServiceSpec],
-    *,
-    steps: Collection[str],
-    pending: Collection[str],
-    existing: Collection[str],
-    pulling: Collection[str],
-) -> dict[str, int]:
-    """Return the earliest stage of each service. `pending` are the services that change or are not up."""
-    by_name = {spec.name: spec for spec in specs}
-    graph = {spec.name: [item.service for item in spec.depends_on if item.service in by_name] for spec in specs}
-
-    numbers: dict[str, int] = {}
-    for name in TopologicalSorter(graph).static_order():
-        all_dependencies = reachable(graph[name], lambda other: graph[other])
-
-        # A step that is about to run awaits all that it depends on, and any other service only its steps.
-        if name in steps and name in pending:
-            awaited = all_dependencies
-        else:
-            awaited = awaited_steps([by_name[name]]) & by_name.keys()
-        awaited |= all_dependencies.intersection(pulling)
-
-        # The managers order new services among themselves.
-        earlier = [other for other in awaited if other in pending and (name in existing or other in existing)]
-        with_its_dependencies = max((numbers[other] for other in graph[name]), default=0)
-        after_the_earlier = max((numbers[other] + 1 for other in earlier), default=0)
-        numbers[name] = max(with_its_dependencies, after_the_earlier)
-    return numbers
 
 
 def _has_other_data(service: Service, planned: TaskSpec, tasks: TaskList, *, since: float) -> bool:

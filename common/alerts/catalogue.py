@@ -593,6 +593,16 @@ _RULES: Final = (
         resolution="The stacks of user {name} no longer exceed their disk quota.",
     ),
     AlertRule(
+        "PyswarmReleaseIncomplete",
+        "warning",
+        "",
+        "",
+        "Release {release} of stack {stack} has failed halfway, so its services run two versions.",
+        "pyswarm stack history {stack}",
+        hold_seconds=0,
+        resolution="Stack {name} is no longer between two releases.",
+    ),
+    AlertRule(
         "PyswarmRebootStopped",
         "critical",
         "",

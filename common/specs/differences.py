@@ -3,6 +3,7 @@
 Plans end up in the logs of CI jobs, so values are shown only as masking.py leaves them.
 """
 
+import re
 from collections.abc import Iterator, Mapping
 from enum import Enum
 from typing import Any, NamedTuple
@@ -14,15 +15,12 @@ from pyswarm.common.values.route_options import format_options
 from pyswarm.common.values.routes import format_route, route_key
 from pyswarm.proto.model.networks import NetworkReference
 from pyswarm.proto.model.routes import Route
-from pyswarm.proto.model.spec import (
-    Companion,
-    ConfigReference,
-    Mount,
-    SecretReference,
-    ServiceSpec,
-)
+from pyswarm.proto.model.spec import Companion, ConfigReference, Mount, SecretReference, ServiceSpec
 
 _Attachment = Mount | SecretReference | ConfigReference
+
+_KEYED_FIELDS = ("env", "labels", "mounts", "secrets", "configs", "options", "sysctls")
+_CHANGED_ENTRY = re.compile(r"(.+?) (?:added|removed|changed)\b")
 
 
 class _Difference(NamedTuple):
@@ -48,6 +46,18 @@ def differences(old: ServiceSpec, new: ServiceSpec) -> tuple[str, ...]:
         else:
             lines.append(subject)
     return tuple(lines)
+
+
+def changed_fields(old: ServiceSpec, new: ServiceSpec) -> list[str]:
+    """Return what differs, without any values: `mode.replicated.replicas`, `env DEBUG`."""
+    fields = []
+    for difference in _differences("", old, new):
+        path, _, change = (
+            difference.subject.removeprefix("task_template.").removeprefix("container_spec.").partition(": ")
+        )
+        entry = _CHANGED_ENTRY.match(change) if path.rpartition(".")[2] in _KEYED_FIELDS else None
+        fields.append(f"{path} {entry[1]}" if entry else path)
+    return list(dict.fromkeys(fields))
 
 
 def _differences(path: str, old: Any, new: Any) -> Iterator[_Difference]:

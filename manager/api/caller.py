@@ -15,6 +15,7 @@ from pyswarm.manager.api.access.checks import authorize
 from pyswarm.manager.api.access.managed_objects import check_callers_changes
 from pyswarm.manager.api.access.quotas import check_quotas
 from pyswarm.manager.api.access.rights import Rights, rights_of
+from pyswarm.manager.api.access.stack_locks import check_stack_locks
 from pyswarm.manager.api.access.view import EventFilter, view_of
 from pyswarm.manager.store.changes import Change
 from pyswarm.manager.store.snapshot import Snapshot
@@ -35,6 +36,12 @@ def caller_rights() -> Rights:
     return rights_of(current_user())
 
 
+def caller_name() -> str:
+    """Return how a stack's history names the caller. Whoever is not a user is the administrator of a manager."""
+    user = current_user()
+    return "root" if user is None else user.spec.name
+
+
 def authorize_caller(snapshot: Snapshot, changes: Sequence[Change]) -> None:
     """The `Writer`'s check of every write. Raises PermissionDenied."""
     if (user := current_user()) is not None:
@@ -42,6 +49,12 @@ def authorize_caller(snapshot: Snapshot, changes: Sequence[Change]) -> None:
     if is_in_call():
         check_callers_changes(snapshot, changes)
         check_quotas(snapshot, changes)
+        check_stack_locks(snapshot, changes, user=caller_name())
+
+
+def if_visible(snapshot: Snapshot, stack: str) -> Snapshot:
+    """Return an empty snapshot if the stack is outside the caller's scope, so that it is reported as not found."""
+    return snapshot if caller_rights().has_stack(stack) else Snapshot()
 
 
 def commit_filter(rights: Rights) -> Callable[[Commit], Commit]:

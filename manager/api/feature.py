@@ -14,7 +14,7 @@ from pyswarm.manager.core.leader.offload import Offload
 from pyswarm.manager.core.leader.runner import Loop
 from pyswarm.manager.store.changes import Plan
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.objects import Secret
+from pyswarm.proto.model.objects import Secret, Service
 from pyswarm.proto.model.spec import ServiceSpec
 
 
@@ -53,6 +53,8 @@ class Feature(Hooks):
     stack_warnings: Callable[[Snapshot, StackWrite], Iterable[str]] | None = None
     check_rotation: Callable[[Snapshot, Secret, bytes], Awaitable[None]] | None = None
     """Raises to refuse a secret's new content. Unlike `check_write` it may do I/O, and runs only for admins."""
+    before_rollback: Callable[[Snapshot, Service], Awaitable[None]] | None = None
+    """Prepares the rollback of a service that a user has asked for, and may make. It may do I/O."""
     explain: Callable[[Snapshot, Explanation, float], Explanation] | None = None
     """Adds facts and remedies to `pyswarm why`, given the time. Runs in a thread."""
     simulate: SimulateStep | None = None

@@ -8,6 +8,7 @@ from pyswarm.manager.features.metrics.counters import ManagerCounters
 from pyswarm.manager.features.metrics.feature import metrics, metrics_servicer
 from pyswarm.manager.features.parts import ManagerParts
 from pyswarm.manager.features.reboots.feature import reboots
+from pyswarm.manager.features.releases.feature import releases
 from pyswarm.manager.features.routes.feature import routes
 from pyswarm.manager.features.usage.collector import LeaderUsage
 from pyswarm.manager.features.usage.feature import usage
@@ -20,7 +21,7 @@ def all_features(parts: ManagerParts) -> tuple[Feature, ...]:
     pools, samples = PoolReports(), LeaderUsage()
     counters = ManagerCounters(parts.store, parts.failure_log, parts.request_counts)
     scraper = metrics_servicer(parts, counters)
-    return (
+    others = (
         routes(parts),
         volumes(parts, pools),
         backups(parts),
@@ -30,3 +31,4 @@ def all_features(parts: ManagerParts) -> tuple[Feature, ...]:
         metrics(parts, counters, scraper),
         alerts(parts, pools, samples, counters, scraper),
     )
+    return (*others, releases(parts, others))

@@ -56,6 +56,14 @@ SINCE: Final[Mapping[str, int]] = {
     "DataPath.next_key": 8,
     "DataPath.rotated_key": 8,
     "NetworkTrouble.keeps_path_plain": 8,
+    "Service.hand_changes": 8,
+    "Stack.baseline": 8,
+    "Stack.current": 8,
+    "Stack.history": 8,
+    "Stack.lock": 8,
+    "Stack.rollout": 8,
+    "Stack.submitted_version": 8,
+    "Stack.waiting": 8,
 }
 """What the previous format lacks: kinds of object (kinds.py), changes, fields ("TaskSpec.gpus") and enum values
 ("Role.WITNESS"). The fields of a service's spec declare their format in proto/model.
@@ -64,6 +72,7 @@ SINCE: Final[Mapping[str, int]] = {
 _DESCRIPTIONS: Final[Mapping[str, str]] = {
     "Cluster.is_data_path_plain": "--data-path-encryption",
     "Cluster.key_generation": "--rotate-data-path-keys",
+    "Stack.lock": "locking a stack",
     "TaskSpec.restarts": "restarting a service, unlike `service update --force`,",
 }
 """User-facing descriptions of the names in SINCE that no more specific check rejects first."""

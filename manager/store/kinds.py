@@ -32,11 +32,11 @@ from pyswarm.proto.model.objects import (
     Scale,
     Secret,
     Service,
-    Stack,
     Task,
     VolumeHome,
 )
 from pyswarm.proto.model.reboots import Reboots
+from pyswarm.proto.model.releases import Release, Stack
 from pyswarm.proto.model.routes import HostCertificate, Proxy
 from pyswarm.proto.model.spec import PortConfig, mounts_of, payload_ids_of
 from pyswarm.proto.model.states import PublishMode, TaskState
@@ -53,6 +53,7 @@ Kind = Literal[
     "secret",
     "config",
     "stack",
+    "release",
     "home",
     "attachment",
     "image",
@@ -97,6 +98,7 @@ By = Literal[
     "project",
     "folders",
     "members",
+    "locked",
     "stack",
     "address",
 ]
@@ -397,7 +399,16 @@ KINDS: Final[tuple[StoredKind, ...]] = (
     ),
     StoredKind("secret", Secret, name_of=_spec_name, indexes=(Index("base", _base_name_key), _BY_STACK)),
     StoredKind("config", Config, name_of=_spec_name, indexes=(Index("base", _base_name_key), _BY_STACK)),
-    StoredKind("stack", Stack, indexes=(Index("stack", attrgetter("id")),)),
+    StoredKind(
+        "stack",
+        Stack,
+        indexes=(
+            Index("stack", attrgetter("id")),
+            Index("running", lambda stack: YES if stack.is_releasing else ""),
+            Index("locked", lambda stack: YES if stack.lock else ""),
+        ),
+    ),
+    StoredKind("release", Release, indexes=(Index("stack", attrgetter("stack")),), since=8),
     StoredKind("home", VolumeHome),
     StoredKind(
         "attachment",

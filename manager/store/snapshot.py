@@ -17,7 +17,8 @@ from pyswarm.manager.store.kinds import KIND_OF, KINDS, By, Kind, name_key
 from pyswarm.manager.store.tables import EMPTY, HOLDERS, Draft, Tables, position_of, position_of_index
 from pyswarm.manager.store.transition import Event, transition
 from pyswarm.proto.model.object_union import Object
-from pyswarm.proto.model.objects import Cluster, Config, Node, Revision, Secret, Service, Stack, Task
+from pyswarm.proto.model.objects import Cluster, Config, Node, Revision, Secret, Service, Task
+from pyswarm.proto.model.releases import Stack
 
 Stored = TypeVar("Stored", bound=Object)
 K = TypeVar("K", int, str)
@@ -137,6 +138,10 @@ class Snapshot:
 
     def config(self, id: str) -> Config | None:
         return self.find(Config, id)
+
+    def services_of_stack(self, name: str) -> list[Service]:
+        """Leave out the jobs of `compose run`, which are no part of any release."""
+        return [each for each in self.found_by(Service, "stack", name) if each.spec.task_template.one_off is None]
 
     def stack(self, name: str) -> Stack | None:
         return self.find(Stack, name)

@@ -17,11 +17,11 @@ from pyswarm.proto.model.objects import (
     Scale,
     Secret,
     Service,
-    Stack,
     Task,
     VolumeHome,
 )
 from pyswarm.proto.model.reboots import Reboots
+from pyswarm.proto.model.releases import Release, Stack
 from pyswarm.proto.model.routes import HostCertificate, Proxy
 from pyswarm.proto.model.users import RemovedUser, User
 from pyswarm.proto.model.volumes import BackupTarget, ManagedVolume, VolumeOperation, VolumeOwner
@@ -35,6 +35,7 @@ Object = (
     | Secret
     | Config
     | Stack
+    | Release
     | VolumeHome
     | FolderHome
     | DataLocation

@@ -23,15 +23,7 @@ from pyswarm.proto.model.networks import (
 )
 from pyswarm.proto.model.reasons import StateReason
 from pyswarm.proto.model.resources import GenericResource, Platform, Resources
-from pyswarm.proto.model.spec import (
-    ClusterSpec,
-    ConfigSpec,
-    NodeSpec,
-    PortConfig,
-    SecretSpec,
-    ServiceSpec,
-    TaskSpec,
-)
+from pyswarm.proto.model.spec import ClusterSpec, ConfigSpec, NodeSpec, PortConfig, SecretSpec, ServiceSpec, TaskSpec
 from pyswarm.proto.model.states import (
     FilesFate,
     FolderState,
@@ -138,6 +130,14 @@ class HostFolder(Struct, frozen=True, omit_defaults=True, gc=False):
     """Identifies a folder on a machine's own disk. It is "" for one that may be on a file server."""
 
 
+class HandChange(Struct, frozen=True, omit_defaults=True, gc=False):
+    """Who last changed a field of a stack's service outside a release. `field` is from `changed_fields`."""
+
+    field: str = ""
+    user: str = ""
+    at: float = 0.0
+
+
 class Service(Struct, frozen=True, omit_defaults=True, gc=False, tag="service"):
     """`spec_version` counts changes of the task template or ports; each has a `Revision`.
 
@@ -183,6 +183,8 @@ class Service(Struct, frozen=True, omit_defaults=True, gc=False, tag="service"):
     """Whether all its tasks had ended for good when its last update began, as those of a one-time import do."""
     found_folders: tuple[HostFolder, ...] = ()
     """The nodes that had content in its host folders, where others had none, before any task used those."""
+    hand_changes: tuple[HandChange, ...] = ()
+    """Those since a release last wrote it."""
 
     @property
     def stack(self) -> str:
@@ -707,40 +709,6 @@ class Config(Struct, frozen=True, omit_defaults=True, gc=False, tag="config"):
     created_at: float = 0.0
     updated_at: float = 0.0
     spec: ConfigSpec = ConfigSpec()
-
-
-class Deployment(Struct, frozen=True, omit_defaults=True, gc=False):
-    """One version of a stack. `replaced_payloads` is as in `Stack`."""
-
-    services: tuple[ServiceSpec, ...] = ()
-    networks: tuple[NetworkSpec, ...] = ()
-    replaced_payloads: tuple[str, ...] = ()
-
-
-class Stack(Struct, frozen=True, omit_defaults=True, gc=False, tag="stack"):
-    """A stack's current and previous deployment. Its id is its name, and service labels define its membership.
-
-    `deploys` counts deployments; a previous one exists from the second on.
-    """
-
-    id: str
-    version: int = 0
-    created_at: float = 0.0
-    updated_at: float = 0.0
-    services: tuple[ServiceSpec, ...] = ()
-    previous: tuple[ServiceSpec, ...] = ()
-    deploys: int = 1
-    networks: tuple[NetworkSpec, ...] = ()
-    previous_networks: tuple[NetworkSpec, ...] = ()
-    replaced_payloads: tuple[str, ...] = ()
-    """The ids of the versions of secrets and configs that the current deployment replaced."""
-    earlier: Deployment | None = None
-    """The deployment before `previous`, and what `previous` replaced. Only set by a deploy that can be undone."""
-
-    @property
-    def rollback_specs(self) -> tuple[ServiceSpec, ...]:
-        """The specs that a rollback may restore, now or after the current deployment is undone."""
-        return self.previous if self.earlier is None else (*self.previous, *self.earlier.services)
 
 
 class VolumeHome(Struct, frozen=True, omit_defaults=True, gc=False, tag="home"):

@@ -28,6 +28,7 @@ VERBS_THAT_LOOK = {
     "Check",
     "Inspect",
     "Wait",
+    "Diff",
 }
 WRITE_DESPITE_THEIR_VERB = {"BackupVolume", "ReportPool", "ReportVolumeJob"}
 RULES = rules()

@@ -48,7 +48,7 @@ ALLOWED = {
         cli/view/services/service_pretty.py common/clients/image_pinning.py common/docker_api/cluster/template_json.py
         cli/projects/running/one_off.py common/specs/differences.py common/specs/devices/gpu_reservations.py
         cli/projects/container_labels.py common/specs/quotas.py manager/api/access/quotas.py
-        manager/core/operations/defaults.py
+        manager/core/operations/defaults.py manager/core/releases/promotion.py
         cli/view/services/project_containers.py manager/core/orchestrator/updates/in_place.py""",
 }
 

@@ -13,6 +13,7 @@ from lib.specs.builders import a_node, with_overlay
 from pyswarm.cli.api import Client, connect
 from pyswarm.cli.api.remedies import UP_FLAGS, naming_arguments
 from pyswarm.cli.client.networking.routes import RoutesClient
+from pyswarm.cli.records import StackResult
 from pyswarm.cli.view.services.routes import RouteOverview, RouteReport
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NoLeader, OutcomeUnknown, Unavailable
 from pyswarm.proto.model.networks import NetworkSpec
@@ -181,7 +182,8 @@ async def test_a_deploy_fails_if_its_route_is_not_served(
 ) -> None:
     overview = RouteOverview((RouteReport(Route("shop.test"), "", "s_a", is_pending=True),), proxy_problem="no image")
     monkeypatch.setattr(RoutesClient, "routes", AsyncMock(return_value=overview))
-    monkeypatch.setattr("pyswarm.cli.api.client.submit_stack", AsyncMock(return_value=([], [], {"s_a"})))
+    monkeypatch.setattr("pyswarm.cli.api.client.submit_stack", AsyncMock(return_value=StackResult((), (), 0)))
+    monkeypatch.setattr("pyswarm.cli.api.client.routed_services", AsyncMock(return_value={"s_a"}))
     monkeypatch.setattr("pyswarm.cli.api.client._ROUTE_WAIT_SECONDS", 0)
     (tmp_path / "a").write_text(f"services: {{a: {{image: '{IMAGE}'}}}}")
     await client.deploy("s", tmp_path / "a", wait=False)

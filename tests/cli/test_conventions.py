@@ -26,8 +26,8 @@ DELETES_WITHOUT_ASKING = {
 }
 NEVER_ASKS = {"deploy cost", "deploy exec", "deploy logs", "deploy ls", "deploy start", "deploy status"}
 """They open a deployment, which can ask, but run no step that does."""
-MUST_WAIT = {"compose restart", "compose run"}
-"""Their next step depends on the wait, so it cannot be skipped."""
+MUST_WAIT = {"compose restart", "compose run", "stack wait"}
+"""The wait is all that they do, or their next step depends on it, so it cannot be skipped."""
 
 
 def walk(command: click.Command, words: tuple[str, ...] = ()) -> Iterator[tuple[str, click.Command]]:

@@ -21,7 +21,7 @@ from pyswarm.cli.commands.projects.moved_folders import describe_moves
 from pyswarm.cli.commands.projects.options import group_options
 from pyswarm.cli.commands.projects.plan import DeployedStack, ProjectPlan, UpOptions
 from pyswarm.cli.commands.projects.planning import plan_project
-from pyswarm.cli.commands.projects.rollout import Rollout
+from pyswarm.cli.commands.projects.submission import Submitter
 from pyswarm.cli.commands.projects.up import ask_and_run, confirm_uploads
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.commands.stacks.request import explaining_refusals
@@ -197,7 +197,7 @@ async def _run(
         if absent or plan.uploads:
             return _Prerequisites(absent, plan.uploads)
         with redirect_stdout(sys.stderr):
-            deploy = await Rollout(settings, client, plan, options).final_deploy()
+            deploy = await Submitter(settings, client, plan, options).final_deploy()
         await prepare_merges(client, project.name, plan.conflicts)
         deploy, warnings = _as_job(deploy, plan.deployed, job)
         echo_warnings([*plan.summary.warnings, *plan.conflicts.warnings(), *warnings])

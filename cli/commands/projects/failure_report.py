@@ -10,8 +10,10 @@ from pyswarm.common.concurrency.timeouts import time_limit
 from pyswarm.common.printable import escape_line
 from pyswarm.common.rules.convergence.model import Goal
 from pyswarm.common.rules.tasks.log_deduplication import chunks_of
-from pyswarm.proto.errors import SwarmError
+from pyswarm.common.rules.tasks.task_ends import has_ended_by
+from pyswarm.proto.errors import NotFound, SwarmError
 from pyswarm.proto.model.objects import Task
+from pyswarm.proto.model.releases import ReleaseFailure
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1.logs_pb2 import LogOptions
 from pyswarm.proto.v1.types_pb2 import LogLines
@@ -19,6 +21,17 @@ from pyswarm.proto.v1.types_pb2 import LogLines
 LINES_MAX: Final = 20
 _LINE_CHARACTERS_MAX: Final = 500
 _LOG_TIMEOUT_SECONDS: Final = 5.0
+
+
+async def echo_failure_output(client: ControlClient, failure: ReleaseFailure) -> None:
+    """Print the last output of the service that has failed a release."""
+    try:
+        service = await client.service(failure.service)
+    except NotFound:
+        return  # the undo has removed it, and its output with it
+    tasks = (await client.tasks(service_ids=[service.id])).tasks
+    ended_ids = frozenset(task.id for task in tasks if has_ended_by(task, failure.since))
+    await echo_last_output(client, Goal(service.id, failure.service, previously_ended_ids=ended_ids))
 
 
 async def echo_last_output(client: ControlClient, goal: Goal) -> None:

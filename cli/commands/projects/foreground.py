@@ -1,13 +1,13 @@
 """`up --exit-code-from` and `--abort-on-container-exit`: deploy, show the output until a container exits, and stop.
 
-An exit is the result here, so the waiting and undo of rollout.py do not apply. cli/projects/running/foreground.py
-decides.
+An exit is the result here, so the release only applies its stages, and is never undone.
+cli/projects/running/foreground.py decides.
 """
 
 import asyncio
 import math
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Final
 
@@ -17,16 +17,15 @@ from msgspec.structs import replace
 from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.run import run_with
 from pyswarm.cli.commands.kept_warnings import kept_warnings
-from pyswarm.cli.commands.projects.failure_report import echo_last_output
+from pyswarm.cli.commands.projects.failure_report import echo_failure_output, echo_last_output
 from pyswarm.cli.commands.projects.foreground_logs import ForegroundLogs
 from pyswarm.cli.commands.projects.plan import DeployedStack, ProjectPlan, UpOptions, read_stack
-from pyswarm.cli.commands.projects.rollout import Rollout
-from pyswarm.cli.commands.projects.stale_folders import allow_earlier_files
 from pyswarm.cli.commands.projects.stopping import has_ended, stop_services
+from pyswarm.cli.commands.projects.submission import Submitter
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
-from pyswarm.cli.commands.stacks.request import explaining_refusals
 from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.project.shared_namespaces import container_name_of, running_services
+from pyswarm.cli.library.releases import error_of
 from pyswarm.cli.output import discard_output
 from pyswarm.cli.projects.running.exits import ContainerExit, exits_of, restarted_ids
 from pyswarm.cli.projects.running.foreground import (
@@ -38,7 +37,6 @@ from pyswarm.cli.projects.running.foreground import (
     with_reruns,
 )
 from pyswarm.cli.projects.running.members import member_by_name
-from pyswarm.cli.projects.steps import stages_of
 from pyswarm.cli.records import StackDeploy
 from pyswarm.cli.settings import Settings
 from pyswarm.common.clock import SYSTEM_CLOCK
@@ -46,10 +44,12 @@ from pyswarm.common.concurrency.dedicated_task import unwrapping_task_group
 from pyswarm.common.concurrency.retry import retry_while_unavailable
 from pyswarm.common.printable import escape_line
 from pyswarm.common.rules.convergence.verdict import BLOCKED_SECONDS_MAX, UNPLACED_SECONDS_MAX
+from pyswarm.common.rules.releases import StackHistory
 from pyswarm.common.specs.start_dependencies import awaited_steps
 from pyswarm.common.values.object_name import stack_service_name
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, OutOfSequence, SwarmError
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
 from pyswarm.proto.model.health import HealthState
+from pyswarm.proto.model.releases import ReleasePolicy, ReleaseStatus
 from pyswarm.proto.model.spec import ServiceSpec
 
 _POLL_SECONDS: Final = 0.25
@@ -69,6 +69,8 @@ class ForegroundRun:
         self.stopped_names = {self._names[key] for key in up_options.services or self._names}
         """The services that are stopped at the end. As under Compose, the dependencies of named services stay."""
         self._must_stop = False
+        self._release = 0
+        """The number of the release, while it has stages left."""
         self._specs: dict[str, ServiceSpec] = {}
         self._submitted: dict[str, str] = {}
         """The ids of the services that are part of the run so far, by name."""
@@ -97,14 +99,19 @@ class ForegroundRun:
         specs = plan.deployed.specs | {spec.name: spec for spec in plan.deploy.services}
         self._specs = {name: specs[name] for name in sorted(plan.selected)}
         self._check_exits_are_reported()
-        if (prepared := await Rollout(self._settings, client, plan, self._up_options).prepare()) is None:
+        submitter = Submitter(self._settings, client, plan, self._up_options)
+        if (prepared := await submitter.prepare()) is None:
             return None
-        await allow_earlier_files(client, self._stack, plan.stale_volumes)
-        stages = await self._stop_replaced(client, plan, *prepared)
+        deploy, deployed = prepared
+        await submitter.check(deploy)
+        deploy = await self._stop_replaced(client, plan, deploy, deployed)
+
+        self._release = await submitter.submit(deploy, ReleasePolicy.FOREGROUND)
+        self._must_stop = True
         async with unwrapping_task_group() as group:
             logs = ForegroundLogs(client, group, self._options, {task.id for task in plan.deployed.tasks.tasks})
             click.echo(f"Attaching to {', '.join(self._keys)}")
-            if cause := await self._until_exit(client, plan, stages, logs):
+            if cause := await self._until_exit(client, logs):
                 click.echo("Aborting on container exit...")
             await self._stop(client)
             await self._report(await self._read(client), logs)
@@ -128,14 +135,8 @@ class ForegroundRun:
 
     async def _stop_replaced(
         self, client: ControlClient, plan: ProjectPlan, deploy: StackDeploy, stack: DeployedStack
-    ) -> list[StackDeploy]:
-        """Return the stages to deploy. Stopped services obey `depends_on` again, so no test meets old code."""
-        try:
-            with explaining_refusals(plan.request, deploy.policy):
-                await client.plan_deploy(deploy)
-        except OutOfSequence as error:
-            raise self._concurrent_change() from error
-
+    ) -> StackDeploy:
+        """Return the request to submit. Stopped services obey `depends_on` again, so no test meets old code."""
         # What has ended runs again, as what is replaced does.
         replaced = {service.name for service in plan.summary.services if service.replaces_tasks}
         unscheduled = [row for row in stack.rows if row.spec.name in self._specs and row.spec.schedule is None]
@@ -147,42 +148,50 @@ class ForegroundRun:
         self._ended_ids = {task.id for task in tasks if task.service_id in rerun_ids or not task.is_live}
         self._ended_ids |= restarted_ids(tasks)
 
-        deploy = replace(with_reruns(deploy, [row.spec for row in rerun]), unchanged_since=0)
-        # The managers would take a step's earlier success for this run's, so its dependents get a later stage.
-        changed = deploy.renewed_services | (self._specs.keys() - stack.specs.keys())
-        return stages_of(deploy, steps=(), changed=changed, unfinished=(), existing=stack.specs)
+        return replace(with_reruns(deploy, [row.spec for row in rerun]), unchanged_since=0)
 
-    async def _until_exit(
-        self, client: ControlClient, plan: ProjectPlan, stages: Sequence[StackDeploy], logs: ForegroundLogs
-    ) -> ContainerExit | None:
+    async def _until_exit(self, client: ControlClient, logs: ForegroundLogs) -> ContainerExit | None:
         """Return the exit that aborts the run, or None if all attached services have ended without one."""
         steps = awaited_steps(list(self._specs.values()))
         step_keys = [key for key in self._keys if self._names[key] in steps]
+        attached = {self._names[key] for key in self._keys}
 
-        is_recorded = False
-        for stage in stages:
-            result = await client.deploy_stack(replace(stage, amends=stage.amends or is_recorded))
-            self._must_stop = True
-            is_recorded |= result.is_recorded
+        while True:
+            # The status is read first, so that an exit which has failed the release is reported as an exit.
+            status = await self._unapplied_release(client)
+            stack = await self._read(client)
+            for exit in await self._report(stack, logs):
+                if aborts(exit, self._options, steps=step_keys):
+                    return exit
+                if not self._options.abort_on_container_failure:
+                    echo_stderr(f"Continuing, unlike Docker Compose: other services waited for {exit.key} to end.")
 
-            deferred = stage.retained_services - stages[-1].retained_services
-            rows = await client.services(stack=self._stack)
-            self._submitted = {r.spec.name: r.service.id for r in rows if r.spec.name in plan.selected - deferred}
+            if status is None and all(_has_finished(stack, name) for name in attached):
+                return None
+            if status is not None and status.is_finished and (error := error_of(self._stack, status)):
+                if status.failure is not None and status.failure.service:
+                    await echo_failure_output(client, status.failure)
+                raise error
+            await self._check_progress(client, stack)
+            await asyncio.sleep(_POLL_SECONDS)
 
-            # An early stage ends with its steps, and the last one with the attached services.
-            awaited = steps & self._submitted.keys() if deferred else {self._names[key] for key in self._keys}
-            while True:
-                stack = await self._read(client)
-                for exit in await self._report(stack, logs):
-                    if aborts(exit, self._options, steps=step_keys):
-                        return exit
-                    if not self._options.abort_on_container_failure:
-                        echo_stderr(f"Continuing, unlike Docker Compose: other services waited for {exit.key} to end.")
-                if all(_has_finished(stack, name) for name in awaited):
-                    break
-                await self._check_progress(client, stack)
-                await asyncio.sleep(_POLL_SECONDS)
-        return None
+    async def _unapplied_release(self, client: ControlClient) -> ReleaseStatus | None:
+        """Return the status of the run's release, until it has applied all its stages."""
+        if not self._release:
+            return None
+        try:
+            history = await retry_while_unavailable(partial(client.releases.history, self._stack))
+        except NotFound:
+            history = StackHistory()
+        status = next((each for each in history.releases if each.number == self._release), None)
+        if status is None:
+            self._must_stop = False
+            raise self._concurrent_change()
+
+        if status.stage_count and status.stage == status.stage_count:
+            self._release = 0
+            return None
+        return status
 
     async def _read(self, client: ControlClient) -> DeployedStack:
         """Return the stack without the tasks of earlier runs."""
@@ -190,6 +199,10 @@ class ForegroundRun:
         if not {row.service.id for row in stack.rows}.issuperset(self._submitted.values()):
             self._must_stop = False  # any services of these names are another command's
             raise self._concurrent_change()
+        # What a later stage is going to start again is still stopped.
+        started = (row for row in stack.rows if row.spec.name in self._specs and not row.service.is_stopped)
+        self._submitted |= {row.spec.name: row.service.id for row in started}
+
         tasks = tuple(task for task in stack.tasks.tasks if task.id not in self._ended_ids)
         return replace(stack, tasks=replace(stack.tasks, tasks=tasks))
 
@@ -222,6 +235,12 @@ class ForegroundRun:
 
     async def _stop(self, client: ControlClient) -> None:
         """A step that has failed for good stays so, which makes the next `up` repeat it."""
+        if self._release:
+            with suppress(FailedPrecondition):  # it has just finished
+                await client.releases.abort(self._stack, self._release)
+            await client.releases.wait(self._stack, self._release)
+            self._release = 0
+
         stack = await read_stack(client, self._stack)
         failed = {
             name

@@ -1,4 +1,4 @@
-"""The flags of `pyswarm up`, the deployed stack, and the plan that planning.py makes from them for rollout.py."""
+"""The flags of `pyswarm up`, the deployed stack, and the plan that planning.py makes from them for submission.py."""
 
 import asyncio
 import dataclasses
@@ -45,6 +45,7 @@ class UpOptions(Struct, frozen=True, kw_only=True):
     accepts_moves: bool = False
     upload_data: bool | None = None
     discard_writes: bool = False
+    reverts_hand_changes: bool = False
     prefers_local: bool | None = None
     local_wins: Mapping[str, bool] = {}
     dry_run: bool = False
@@ -96,6 +97,7 @@ class ProjectPlan:
     `specs` has the same services with the bare names of built images, to be pinned again after the builds.
     `kept` names the selected services that keep their deployed version; they are not in `specs`.
     `data_volumes` are the volumes that replace local paths. `stale_volumes` have other files than their services.
+    `reverted_changes` describe the changes by hand that the deploy would overwrite.
     """
 
     summary: Summary
@@ -107,6 +109,8 @@ class ProjectPlan:
     deployed: DeployedStack
     uploads: Sequence[Upload]
     data_volumes: frozenset[str]
+    directory: str
+    reverted_changes: Sequence[str] = ()
     kept: frozenset[str] = frozenset()
     conflicts: Conflicts = dataclasses.field(default_factory=Conflicts)
     stale_volumes: StaleVolumes = dataclasses.field(default_factory=dict)

@@ -1,6 +1,6 @@
 """The first half of `pyswarm up`: read the cluster, and work out what to build and deploy. Nothing is changed here.
 
-The managers plan the same request that rollout.py later sends, so they refuse it before any image is built.
+The managers plan the same request that submission.py later sends, so they refuse it before any image is built.
 planned_services.py selects the services, and planned_builds.py finds their images.
 """
 
@@ -159,13 +159,15 @@ class _DeployPlanner:
         return ProjectPlan(
             summary=summary,
             request=self._request,
-            deploy=replace(deploy, unchanged_since=planned.version, amends=self._continues_update(summary)),
+            deploy=replace(deploy, unchanged_since=planned.version),
             specs=specs,
             builds=self._builds.statuses,
             images=self._images,
             deployed=self._deployed,
             uploads=self._builds.uploads,
             data_volumes=_data_volumes(mounts),
+            directory=self._inputs.project.directory,
+            reverted_changes=tuple(planned.reverted_changes),
             kept=frozenset(self._selection.kept),
             conflicts=conflicts,
             stale_volumes=stale,
@@ -254,14 +256,7 @@ class _DeployPlanner:
             retained_services=frozenset(retained),
             recreated_services=frozenset(recreated),
             restarted_services=frozenset(restarted).difference(recreated),
-            is_undoable=True,
         )
-
-    def _continues_update(self, summary: Summary) -> bool:
-        """The version that an interrupted `up` has left must not become the rollback target."""
-        states, updated = self._deployed.states, summary.with_new_tasks
-        existing = self._selection.selected & states.keys()
-        return any(states[name].continues_update(has_new_tasks=name in updated) for name in existing)
 
     async def _ask_managers(self, deploy: StackDeploy) -> pb.StackPlan:
         with explaining_refusals(self._request, deploy.policy):

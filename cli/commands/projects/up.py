@@ -1,4 +1,4 @@
-"""`pyswarm up`: show the plan for a Compose project (planning.py), ask what is risky, and carry it out (rollout.py)."""
+"""`pyswarm up`: show the plan for a Compose project (planning.py), ask what is risky, and submit it (submission.py)."""
 
 import json
 import sys
@@ -15,6 +15,7 @@ from pyswarm.cli.client.storage.stack_volumes import list_stack_volumes
 from pyswarm.cli.command_classes import COMMON_OPTIONS, OTHER_OPTIONS, Command, option_group
 from pyswarm.cli.commands.confirmation import yes_option
 from pyswarm.cli.commands.following import run_and_follow
+from pyswarm.cli.commands.hand_changes import confirm_overwriting
 from pyswarm.cli.commands.kept_warnings import kept_warnings, warn_after_failure
 from pyswarm.cli.commands.projects.conflicts import Conflict, ask_about, record_choices
 from pyswarm.cli.commands.projects.conversion import Conversion, convert, plan_conversions
@@ -31,8 +32,7 @@ from pyswarm.cli.commands.projects.options import (
 )
 from pyswarm.cli.commands.projects.plan import ProjectPlan, UpOptions, read_stack
 from pyswarm.cli.commands.projects.planning import plan_project
-from pyswarm.cli.commands.projects.rollout import Rollout, prepare_folders
-from pyswarm.cli.commands.projects.seeds import drop_used_seeds
+from pyswarm.cli.commands.projects.submission import Outcome, Submitter, prepare_folders, watch_release
 from pyswarm.cli.commands.projects.up_result import UpResult, finish, result_json
 from pyswarm.cli.commands.projects.written_files import (
     Writes,
@@ -53,9 +53,11 @@ from pyswarm.cli.projects.running.members import check_not_paused
 from pyswarm.cli.projects.selection import is_switched_on
 from pyswarm.cli.projects.summary import Summary
 from pyswarm.cli.projects.summary_output import first_few, summary_text
+from pyswarm.cli.records import StackDeploy
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.module_table import load_entry
 from pyswarm.common.printable import escape_line
+from pyswarm.common.rules.releases import describe_overwriting
 from pyswarm.common.rules.storage.kept_files import has_writable_folder
 from pyswarm.common.values.human import size
 
@@ -71,6 +73,7 @@ class Questions(Struct, frozen=True):
     writes: Sequence[str]
     conflicts: Sequence[Conflict] = ()
     moves: Sequence[str] = ()
+    hand_changes: Sequence[str] = ()
 
 
 @click.command(
@@ -84,6 +87,9 @@ class Questions(Struct, frozen=True):
 @remove_orphans_option
 @click.option("--scale", multiple=True, metavar="SERVICE=NUM", help="Run NUM replicas, whatever the Compose file says")
 @click.option("--no-deps", is_flag=True, help="Do not deploy the services that the named ones depend on")
+@click.option(
+    "--overwrite-hand-changes", is_flag=True, help="Overwrite what was changed with `service update` and the like"
+)
 @option_group("Project")
 @project_options
 @option_group("Images and tasks")
@@ -117,9 +123,7 @@ class Questions(Struct, frozen=True):
 @option_group("Running tests")
 @foreground_options
 @option_group(OTHER_OPTIONS)
-@click.option(
-    "--wait/--no-wait", default=True, help="Wait until the services are up, and undo a failed deploy (default)"
-)
+@click.option("--wait/--no-wait", default=True, help="Wait until the release has succeeded or was undone (default)")
 @click.option("--wait-timeout", type=TIMEOUT, default=0, help="Fail after this time")
 @click.option("-q", "--quiet", "--quiet-build", "--quiet-pull", is_flag=True, help="Suppress progress output")
 @click.option("--format", "format_", type=click.Choice(["json"]), help="Print the plan and the result as JSON")
@@ -139,6 +143,7 @@ def up(
     prefer_local: bool,
     prefer_cluster: bool,
     discard_writes: bool,
+    overwrite_hand_changes: bool,
     remove_orphans: bool | None,
     pull: str | None,
     scale: Sequence[str],
@@ -161,6 +166,7 @@ def up(
         upload_data=_answer(no=empty_data, yes=upload_data or yes),
         discard_writes=discard_writes or yes,
         prefers_local=_answer(no=prefer_cluster, yes=prefer_local),
+        reverts_hand_changes=overwrite_hand_changes or yes,
         accepts_moves=yes or empty_data,
         pull=pull or "",
         wait_seconds=wait_timeout,
@@ -199,8 +205,8 @@ def ask_and_run(
     while True:
         result = run_and_follow(
             attempt_up(settings, project, options, shown, foreground),
-            status_command=f"pyswarm stack ps {project.name}",
-            advice="Run the same command again to finish, or to undo the deploy if it has failed.",
+            status_command=f"pyswarm stack wait {project.name}",
+            advice=f"The managers finish the release, or undo it. `pyswarm stack abort {project.name}` undoes it now.",
         )
         if isinstance(result, UpResult):
             return result
@@ -209,6 +215,9 @@ def ask_and_run(
         if result.moves:
             confirm_moves(result.moves)
             options = replace(options, accepts_moves=True)
+        if result.hand_changes:
+            confirm_overwriting(result.hand_changes, flag="--overwrite-hand-changes")
+            options = replace(options, reverts_hand_changes=True)
         if result.uploads:
             options = replace(options, upload_data=confirm_uploads(result.uploads))
         if result.conflicts:
@@ -256,6 +265,7 @@ class _Attempt:
         self._options = options
         self._foreground = foreground
         self._stack = plan.summary.stack
+        self._submitter = Submitter(settings, client, plan, options)
 
     async def run(self, project: Project) -> UpResult | Questions:
         plan = self._plan
@@ -265,6 +275,8 @@ class _Attempt:
         if moves and not (options.accepts_moves or options.dry_run):
             return Questions(plan.summary, uploads=(), writes=(), moves=moves)
         echo_warnings(moves)
+        if plan.reverted_changes and not (options.reverts_hand_changes or options.dry_run):
+            return Questions(plan.summary, uploads=(), writes=(), hand_changes=plan.reverted_changes)
 
         # A conversion is an update of its own, after which the plan no longer fits.
         conversions = list(plan_conversions(self._stack, plan.specs, plan.deployed.rows, plan.deployed.tasks))
@@ -291,9 +303,7 @@ class _Attempt:
             echo_warnings(writes.warnings)
             return await self._run_in_foreground(self._foreground)
         if self._is_up_to_date():
-            await prepare_folders(self._client, plan)
-            await drop_used_seeds(self._client, plan.deploy, plan.data_volumes)  # if an earlier `up` did not wait
-            return await finish(self._settings, self._client, plan, plan.deployed, options, status="unchanged")
+            return await self._confirm_unchanged()
         echo_warnings(writes.warnings)
         return await self._roll_out()
 
@@ -326,6 +336,7 @@ class _Attempt:
         """What a real run would ask about becomes a warning."""
         plan = self._plan
         risks = [describe_uploads(plan.uploads)] if plan.uploads else []
+        risks += [describe_overwriting(plan.reverted_changes)] if plan.reverted_changes else []
         risks += plan.conflicts.warnings(is_planned=True)
         risks += writes.warnings
         if writes.losses:
@@ -353,13 +364,30 @@ class _Attempt:
             return False
         return all(self._plan.deployed.states[service.name].is_settled for service in summary.services)
 
+    async def _confirm_unchanged(self) -> UpResult:
+        """The managers may still have to record files that now say what runs, or to finish an earlier release."""
+        plan = self._plan
+        await prepare_folders(self._client, plan)
+        outcome = await self._submit_and_watch(plan.deploy)
+        if outcome.error is not None:
+            return UpResult(plan.summary, outcome.status, (), outcome.error, outcome.failed_service)
+        return await finish(self._settings, self._client, plan, plan.deployed, self._options, status="unchanged")
+
+    async def _submit_and_watch(self, deploy: StackDeploy) -> Outcome:
+        number = await self._submitter.submit(deploy)
+        if not self._options.wait:
+            return Outcome("submitted")
+        if not number:
+            return Outcome("deployed")
+        return await watch_release(self._client, self._stack, number, quiet=self._options.quiet)
+
     async def _roll_out(self) -> UpResult | Questions:
         plan = self._plan
         before = plan.deployed
 
-        outcome = await Rollout(self._settings, self._client, plan, self._options).run()
-        if outcome.status == "outdated":
+        if (prepared := await self._submitter.prepare()) is None:
             return self._plan_again()
+        outcome = await self._submit_and_watch(prepared[0])
         if outcome.error is not None:
             if any(has_writable_folder(spec.task_template) for spec in (*plan.specs, *before.specs.values())):
                 await warn_after_failure(self._client, before.tasks, stack=self._stack)

@@ -38,7 +38,7 @@ _ROUTE_WAIT_SECONDS: Final = 60.0
 
 
 class UpResult(Struct, frozen=True):
-    """`status` is planned, unchanged, exited (in the foreground), or that of the rollout's `Outcome`."""
+    """`status` is planned, unchanged, exited (in the foreground), or that of the release's `Outcome`."""
 
     summary: Summary
     status: str

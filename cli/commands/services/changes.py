@@ -13,7 +13,6 @@ from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.nodes.requirements import unmet_needs
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
-from pyswarm.cli.commands.first_merges import first_merges_of, undoing_first_merges
 from pyswarm.cli.commands.following import follow_unless_detached, run_and_follow
 from pyswarm.cli.commands.kept_warnings import warning_about_kept_files
 from pyswarm.cli.commands.lab_ports import check_lab_ports
@@ -39,7 +38,7 @@ from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.common.values.route_options import lost_protection
 from pyswarm.common.values.routes import format_address, route_key
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, SwarmError
-from pyswarm.proto.model.objects import STACK_LABEL, Service
+from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.routes import NO_OPTIONS
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.model.states import UpdateState
@@ -210,9 +209,8 @@ async def _roll_back(settings: Settings, name: str, *, with_logins: bool = False
         logins = await logins_to_send(settings, [service.previous_spec]) if with_logins else {}
         echo_warnings(_opened_routes(service.spec, service.previous_spec))
         await afterwards.enter_async_context(warning_about_kept_files(client, () if detach else [service]))
-        async with undoing_first_merges(client, service.spec.labels.get(STACK_LABEL, ""), first_merges_of([service])):
-            write = partial(client.update_service, spec=service.previous_spec, rollback=True, logins=logins)
-            written = await update_with_retry(lambda: client.service(service.id), write, current=service)
+        write = partial(client.update_service, spec=service.previous_spec, rollback=True, logins=logins)
+        written = await update_with_retry(lambda: client.service(service.id), write, current=service)
         echo_warnings(
             default_warnings(stored=service.previous_spec, requested=service.previous_spec, written=written.spec)
         )

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.nodes.requirements import unmet_needs
 from pyswarm.cli.command_classes import Command
-from pyswarm.cli.commands.following import follow_unless_detached, run_and_follow
+from pyswarm.cli.commands.following import run_and_follow
 from pyswarm.cli.commands.lab_ports import check_lab_ports
 from pyswarm.cli.commands.services.image_pinning import pin_stack_images, resolve_image_option
 from pyswarm.cli.commands.services.registry_auth import logins_to_send
@@ -23,6 +23,7 @@ from pyswarm.cli.commands.stacks.compose_files import (
 from pyswarm.cli.commands.stacks.inputs import TRANSLATED_HEADER, Inputs, input_options, parse_sources, read_sources
 from pyswarm.cli.commands.stacks.networks import unmet_fixed_addresses, without_implied_network_on_windows
 from pyswarm.cli.commands.stacks.plan import echo_plan
+from pyswarm.cli.commands.stacks.release_waits import follow_release
 from pyswarm.cli.commands.stacks.request import (
     StackRequest,
     adapt_to_cluster,
@@ -36,12 +37,12 @@ from pyswarm.cli.compose import merged_text, tree_text
 from pyswarm.cli.flags.service_options import registry_auth_option
 from pyswarm.cli.flags.waiting import wait_options
 from pyswarm.cli.output import echo_document
-from pyswarm.cli.progress.follow import prepare_goal
-from pyswarm.cli.records import ServiceRow, StackChange
+from pyswarm.cli.projects.git_commit import commit_of
+from pyswarm.cli.records import ServiceRow, StackResult
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.common.rules.convergence.model import Goal
 from pyswarm.common.specs.port_access import usual_program
 from pyswarm.common.specs.port_notices import default_access_notices
+from pyswarm.proto.model.releases import ReleaseOptions
 
 
 @click.command(
@@ -85,7 +86,7 @@ def deploy(
             detach=detach,
             quiet=quiet,
         ),
-        status_command=f"pyswarm stack ps {name}",
+        status_command=f"pyswarm stack wait {name}",
     )
 
 
@@ -120,12 +121,11 @@ async def _deploy(
     quiet: bool,
 ) -> None:
     async with connect(settings) as client:
-        changes, goals, routed = await submit_stack(
-            settings, client, request, prune=prune, resolve=resolve, with_logins=with_logins, detach=detach
-        )
-        echo_changes(changes)
-        await follow_unless_detached(client, goals, detach=detach, quiet=quiet, stack=request.name, routed=routed)
-        await check_lab_ports(settings, client, [change.id for change in changes])
+        result = await submit_stack(settings, client, request, prune=prune, resolve=resolve, with_logins=with_logins)
+        echo_changes(result.changes)
+        if not detach:
+            await follow_release(client, request.name, result, quiet=quiet)
+        await check_lab_ports(settings, client, [change.id for change in result.changes])
 
 
 async def submit_stack(
@@ -136,9 +136,8 @@ async def submit_stack(
     prune: bool,
     resolve: str,
     with_logins: bool,
-    detach: bool,
-) -> tuple[Sequence[StackChange], list[Goal], set[str]]:
-    """Write the stack. Return its changes, the goals to wait for, and the names of the services with routes."""
+) -> StackResult:
+    """Submit the release, and print the warnings about it."""
     name = request.name
     rows = await client.services(stack=name)
     parsed = await adapt_to_cluster(client, request)
@@ -148,21 +147,16 @@ async def submit_stack(
     unmet = await unmet_needs(client, services)
     echo_warnings(unmet)
     echo_warnings(await unmet_fixed_addresses(client, services, parsed, rows))
-    ids = {row.service.spec.name: row.service.id for row in rows}
-    goals_by_name = {} if detach else {n: await prepare_goal(client, i, n) for n, i in ids.items()}
     policy = await policy_of(client, request)
     stack_deploy = deploy_of(request, services, networks=parsed.networks, rows=rows, policy=policy, prune=prune)
+    commit = commit_of(request.directory) if request.directory else ""
+    options = ReleaseOptions(commit=commit, tolerates_crashes=request.is_from_manifests)
     with explaining_refusals(request, policy):
-        result = await client.deploy_stack(replace(stack_deploy, logins=logins))
+        result = await client.releases.submit(replace(stack_deploy, logins=logins, options=options))
     echo_warnings(warning for warning in result.warnings if warning not in unmet)
     if any(usual_program(port) for spec in services for port in spec.endpoint_spec.ports):
         echo_warnings(_port_notices(before=rows, after=await client.services(stack=name)))
-    written = [c for c in result.changes if c.kind == "service" and c.action != "removed"]
-    goals = [goals_by_name.get(c.name, Goal(c.id, c.name)) for c in written]
-    if request.is_from_manifests:
-        goals = [replace(goal, tolerates_crashes=True) for goal in goals]
-    routed = {spec.name for spec in services if spec.endpoint_spec.routes}
-    return result.changes, goals, routed
+    return result
 
 
 def _port_notices(*, before: Sequence[ServiceRow], after: Sequence[ServiceRow]) -> list[str]:

@@ -1,4 +1,4 @@
-"""`pyswarm stack plan` and `pyswarm stack rollback`."""
+"""`pyswarm stack plan`."""
 
 import json
 
@@ -9,13 +9,9 @@ from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.nodes.requirements import unmet_needs
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
-from pyswarm.cli.commands.first_merges import first_merges_of, undoing_first_merges
-from pyswarm.cli.commands.following import follow_unless_detached, run_and_follow
-from pyswarm.cli.commands.kept_warnings import warning_about_kept_files
 from pyswarm.cli.commands.services.image_pinning import pin_stack_images, resolve_image_option
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.commands.stacks.compose_files import (
-    echo_changes,
     prune_option,
 )
 from pyswarm.cli.commands.stacks.inputs import Inputs, input_options
@@ -29,11 +25,8 @@ from pyswarm.cli.commands.stacks.request import (
     read_request,
     secrets_option,
 )
-from pyswarm.cli.flags.waiting import wait_options
-from pyswarm.cli.progress.follow import prepare_goal
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.services.stack_plan import plan_text
-from pyswarm.common.rules.convergence.model import Goal
 from pyswarm.proto.v1 import control_pb2 as pb
 
 
@@ -78,34 +71,13 @@ def echo_plan(settings: Settings, request: StackRequest, *, prune: bool, resolve
             planned.warnings.extend(await unmet_fixed_addresses(client, services, parsed, rows))
             return planned
 
-    stack_plan = run(request_plan())
+    echo_stack_plan(run(request_plan()), format_=format_)
+
+
+def echo_stack_plan(stack_plan: pb.StackPlan, *, format_: str = "") -> None:
     echo_warnings(stack_plan.warnings)
+    echo_warnings(f"a change by hand would be overwritten: {line}" for line in stack_plan.reverted_changes)
     if format_ == "json":
         click.echo(json.dumps(MessageToDict(stack_plan, preserving_proto_field_name=True), ensure_ascii=False))
     else:
         click.echo(plan_text(stack_plan))
-
-
-@click.command(cls=Command, help="Revert a stack to its state before the last deploy. Waits for it to converge.")
-@wait_options("the services converge")
-@click.option("-q", "--quiet", is_flag=True, help="Suppress progress output")
-@click.argument("name", metavar="STACK")
-@pass_settings
-def rollback(settings: Settings, detach: bool, quiet: bool, name: str) -> None:
-    run_and_follow(_rollback(settings, name, detach=detach, quiet=quiet), status_command=f"pyswarm stack ps {name}")
-
-
-async def _rollback(settings: Settings, name: str, *, detach: bool, quiet: bool) -> None:
-    async with connect(settings) as client:
-        current = [row.service for row in await client.services(stack=name)]
-        ids = {service.spec.name: service.id for service in current}
-        goals_by_name = {} if detach else {n: await prepare_goal(client, i, n) for n, i in ids.items()}
-        async with warning_about_kept_files(client, () if detach else current):
-            async with undoing_first_merges(client, name, first_merges_of(current)):
-                changes = await client.rollback_stack(name, warn=echo_warnings)
-            echo_changes(changes)
-            services = [c for c in changes if c.kind == "service" and c.action != "removed"]
-            goals = [goals_by_name.get(c.name, Goal(c.id, c.name)) for c in services]
-            rows = () if detach else await client.services(stack=name)
-            routed = {row.service.spec.name for row in rows if row.service.spec.endpoint_spec.routes}
-            await follow_unless_detached(client, goals, detach=detach, quiet=quiet, stack=name, routed=routed)

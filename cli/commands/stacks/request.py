@@ -1,5 +1,6 @@
 """Build the request that `stack deploy` and `up` send, and that `stack plan` evaluates."""
 
+import os
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
@@ -39,6 +40,8 @@ class StackRequest(Struct, frozen=True):
     on_change: str
     """The value of `--secrets`, or ""."""
     is_from_manifests: bool
+    directory: str = ""
+    """That of its first file, or "" for standard input."""
 
 
 def secrets_option(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -52,7 +55,9 @@ def read_request(inputs: Inputs, name: str, on_change: str | None) -> StackReque
     parsed = parse_sources(sources, inputs, name)
     secrets, configs = secrets_and_configs_of(parsed, inputs.files)
     is_from_manifests = bool(sources.manifests) or is_translated(parsed)
-    return StackRequest(name, parsed, secrets, configs, on_change or "", is_from_manifests)
+    first = next(iter(inputs.files), "-")
+    directory = "" if first == "-" else first if os.path.isdir(first) else os.path.dirname(first) or os.curdir
+    return StackRequest(name, parsed, secrets, configs, on_change or "", is_from_manifests, directory)
 
 
 async def policy_of(client: ControlClient, request: StackRequest) -> ContentPolicy:

@@ -12,6 +12,7 @@ from pyswarm.cli.commands.services.ls import echo_services
 from pyswarm.cli.commands.services.ps import list_tasks, task_list_options
 from pyswarm.cli.commands.shared import (
     echo_list,
+    echo_stderr,
     filter_option,
     format_option,
     parse_filters,
@@ -22,7 +23,9 @@ from pyswarm.cli.records import ServiceRow, TaskList
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.filters import filter_services
 from pyswarm.cli.view.services.service_rows import STACK_COLUMNS, stack_rows
-from pyswarm.proto.errors import NotFound, SwarmError
+from pyswarm.common import previous_release
+from pyswarm.common.printable import escape_line
+from pyswarm.proto.errors import NotFound, Reason, SwarmError
 
 SERVICE_FILTERS = ("id", "name", "label", "mode")
 
@@ -32,7 +35,14 @@ _LAZY = {
     "config": Lazy(".stacks.deploy:config", "Print the final Compose file: merged, interpolated or translated."),
     "deploy": _DEPLOY,
     "plan": Lazy(".stacks.plan:plan", "Show what a deploy would do, and change nothing."),
-    "rollback": Lazy(".stacks.plan:rollback", "Revert a stack to its state before the last deploy."),
+    "history": Lazy(".stacks.releases:history", "List a stack's releases."),
+    "diff": Lazy(".stacks.releases:diff", "Compare two releases, or one with what runs."),
+    "rollback": Lazy(".stacks.releases:rollback", "Return a stack to an earlier release."),
+    "promote": Lazy(".stacks.releases:promote", "Deploy the images of one stack's release to another."),
+    "wait": Lazy(".stacks.releases:wait", "Wait for a release, by default the newest."),
+    "abort": Lazy(".stacks.releases:abort", "Undo a release that is under way, and stop its one-time steps."),
+    "lock": Lazy(".stacks.releases:lock", "Refuse all deploys of a stack, such as during an incident."),
+    "unlock": Lazy(".stacks.releases:unlock", "Accept deploys of a stack again, whoever has locked it."),
     "up": _DEPLOY,
     "rm": _REMOVE,
     "down": _REMOVE,
@@ -42,7 +52,10 @@ _LAZY = {
 stack = CommandGroup(
     "stack",
     lazy=_LAZY,
-    headings=[Heading("Commands", "deploy plan ls services ps config rollback rm", more="up down")],
+    headings=[
+        Heading("Commands", "deploy plan ls services ps config rm", more="up down"),
+        Heading("Releases", "history diff rollback promote wait abort lock unlock"),
+    ],
     help="Manage stacks: services described in a Compose file.",
 )
 
@@ -64,6 +77,7 @@ def list_stacks(settings: Settings, format_: str, quiet: bool) -> None:
 def ps(settings: Settings, /, name: str, **options: Any) -> None:
     async def find(client: ControlClient) -> tuple[TaskList, list[SwarmError]]:
         await _services(client, name)
+        await _note_releases(client, name)
         return await client.tasks(stack=name), []
 
     list_tasks(settings, find, **options)
@@ -90,3 +104,18 @@ async def _services(client: ControlClient, stack: str) -> list[ServiceRow]:
     if not rows:
         raise NotFound(f"nothing found in stack: {stack}", remedy="Run `pyswarm stack ls` to list the stacks.")
     return rows
+
+
+async def _note_releases(client: ControlClient, stack: str) -> None:
+    """Say on standard error if the tasks are not simply those of a release that has succeeded."""
+    from pyswarm.common.rules.releases import describe_release  # `stack ls` would start more slowly
+
+    try:
+        history = await client.releases.history(stack)
+    except SwarmError as error:
+        if previous_release.MANAGERS_LACK_RELEASES and error.reason == Reason.UNKNOWN_METHOD:
+            return
+        raise
+    for status in history.releases:
+        if not status.is_finished or (status.number == history.current and status.failure is not None):
+            echo_stderr(escape_line(f"The {describe_release(stack, status)}."))

@@ -7,7 +7,7 @@ from typing import Any, Final
 import htpy as h
 
 from pyswarm.cli.dashboard.pages import components as ui
-from pyswarm.cli.dashboard.pages import crashes, links
+from pyswarm.cli.dashboard.pages import crashes, links, releases
 from pyswarm.cli.dashboard.pages.charts import meter
 from pyswarm.cli.dashboard.pages.components import Column, Content
 from pyswarm.cli.dashboard.pages.status import is_updating, service_status
@@ -35,7 +35,7 @@ _COLUMNS: Final = (
 def needs(view: ClusterView, request: Request) -> list[Query[Any]]:
     rows = ui.page_of(_selected_rows(view, request), request)
     statuses = (service_status(row, view.tasks_of_service(row.service.id)) for row in rows)
-    return [_USAGE, *crashes.needs(statuses), *links.needs(row.service for row in rows)]
+    return [_USAGE, *crashes.needs(statuses), *links.needs(row.service for row in rows), *releases.needs(request.stack)]
 
 
 def content(view: ClusterView, request: Request) -> Content:
@@ -53,6 +53,7 @@ def content(view: ClusterView, request: Request) -> Content:
     sections = {
         "heading": ui.heading("Services", h.span(".count")[f"{len(rows):,}"], tools=tools),
         "list": [usage_failure(view.result(_USAGE)), ui.card(None, body)],
+        "releases": releases.releases_card(view, request.stack),
     }
     return Content("Services", sections)
 

@@ -11,7 +11,8 @@ NODES_SHOWN = 4
 
 
 def explanation_text(explanation: pb.Explanation, *, now: float) -> str:
-    header = f"{explanation.kind.title()} {explanation.name} ({explanation.id[:12]}): {explanation.state}"
+    id = "" if explanation.kind == "stack" else f" ({explanation.id[:12]})"
+    header = f"{explanation.kind.title()} {explanation.name}{id}: {explanation.state}"
     parts = ["\n".join([escape_line(header), *(f"  {escape_line(fact)}" for fact in explanation.facts)])]
     if explanation.groups:
         parts.append(_groups(explanation.groups))

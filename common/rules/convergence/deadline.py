@@ -14,15 +14,16 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.common.rules.convergence.model import Convergence, Observation, ServiceProgress, Verdict
+from pyswarm.common.rules.convergence.model import Convergence, Goal, Observation, ServiceProgress, Timers, Verdict
 from pyswarm.common.rules.convergence.slots import is_stopping, slot_name
-from pyswarm.common.rules.convergence.verdict import UNPLACED_SECONDS_MAX
+from pyswarm.common.rules.convergence.verdict import UNPLACED_SECONDS_MAX, evaluate
 from pyswarm.common.rules.tasks.restart_tracker import tracker_of
 from pyswarm.common.rules.tasks.served_ports import is_awaiting_ports
 from pyswarm.common.rules.tasks.task_waits import (
     PORT_STALL_SECONDS_MIN,
     current_update_config,
     down_member,
+    predecessor_stop_seconds,
     pulled_bytes,
     stall_limit_seconds,
     unpacking_layer,
@@ -72,6 +73,28 @@ class Clocks(Struct, frozen=True):
     was_job_busy: bool = False
     surplus: int = 0
     member_down_since: float | None = None
+
+
+def evaluate_together(
+    goals: Sequence[Goal],
+    observations: Mapping[str, Observation],
+    stopwatches: Mapping[str, tuple[Timers, Clocks | None]],
+    now: float,
+) -> tuple[list[Verdict], dict[str, tuple[Timers, Clocks | None]]]:
+    """Return the verdicts on the services of one request, and their new stopwatches. The mappings are by service id."""
+    before = {goal.service_id: stopwatches.get(goal.service_id, (Timers(), None)) for goal in goals}
+    plain = {g.service_id: evaluate(g, observations[g.service_id], before[g.service_id][0], now) for g in goals}
+    unfinished = frozenset(v.progress.name for v in plain.values() if v.progress.outcome is Convergence.WORKING)
+    is_any_active = any(is_active(verdict, observations[id]) for id, verdict in plain.items())
+
+    verdicts, after = [], {}
+    for id, verdict in plain.items():
+        final, clocks = apply_deadline(
+            verdict, observations[id], before[id][1], now, unfinished=unfinished, is_any_active=is_any_active
+        )
+        verdicts.append(final)
+        after[id] = verdict.timers, clocks
+    return verdicts, after
 
 
 def apply_deadline(
@@ -230,6 +253,7 @@ def _due_times(
             continue
         clock = clocks.slots[slot.name, task.spec_version]
         limit = stall_limit_seconds(task.status, deadline, waited_seconds=clock.progressed_at - clock.started_at)
+        limit += predecessor_stop_seconds(service, task)
         has_run = clock.furthest[0] == TaskState.RUNNING and not is_job
         due[slot.name] = clock.progressed_at + limit + (config.monitor_seconds if has_run else 0.0)
     if _is_updating(service):

@@ -1,7 +1,7 @@
-"""Classify a deployed service before `up` changes it, and decide whether a failure is undone (pure)."""
+"""Classify a deployed service before a release changes it (pure)."""
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Sequence
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -40,8 +40,6 @@ class ServiceState(Struct, frozen=True):
     is_working: bool
     has_given_up: bool
     has_unfinished_update: bool
-    is_update_completed: bool
-    """The managers have completed its last update, which `up` may still be watching."""
     was_rolled_back: bool
     is_backing_off: bool
     """It is in a crash loop, and all its tasks wait for their restart delay."""
@@ -49,13 +47,6 @@ class ServiceState(Struct, frozen=True):
     @property
     def has_completed(self) -> bool:
         return self.health.reason == HealthReason.EXITED
-
-    def continues_update(self, *, has_new_tasks: bool) -> bool:
-        """Whether a deploy belongs to the service's last update, so that an undo returns to the version before that.
-
-        A completed update stays unless the deploy replaces it: its `up` may have succeeded, and its tasks have files.
-        """
-        return self.has_unfinished_update and (has_new_tasks or not self.is_update_completed)
 
 
 class _TrackRecord(Struct, frozen=True, kw_only=True):
@@ -70,8 +61,8 @@ class _TrackRecord(Struct, frozen=True, kw_only=True):
     """A task of the current version goes back to the last update."""
 
 
-def state_of(observation: Observation, *, must_complete: bool = False) -> ServiceState:
-    """`must_complete` says that the service is a step that others wait for."""
+def state_of(observation: Observation, *, must_complete: bool = False, verified_at: float = 0.0) -> ServiceState:
+    """`must_complete` says that others wait for it as a step. A release has verified what ran at `verified_at`."""
     service = observation.service
     assert service is not None
     tasks = observation.tasks
@@ -80,7 +71,7 @@ def state_of(observation: Observation, *, must_complete: bool = False) -> Servic
     update = service.update_status
 
     watch = replace(THOROUGH, was_worker=_is_worker(service, observation))
-    record = _track_record(service, observation, watch)
+    record = _track_record(service, observation, watch, verified_at)
 
     # A task that was only moved, or started again after a reboot, needs no watching.
     is_trusted = record.is_proven and not facts.is_restarting
@@ -116,25 +107,9 @@ def state_of(observation: Observation, *, must_complete: bool = False) -> Servic
         is_working=is_settled or is_serving,
         has_given_up=_has_given_up(service, health, tasks),
         has_unfinished_update=is_unfinished and is_from_deployment,
-        is_update_completed=update.state is UpdateState.COMPLETED,
         was_rolled_back=update.state in (UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_COMPLETED),
         is_backing_off=_is_backing_off(health, tasks),
     )
-
-
-def should_undo(failed: ServiceState | None, *, is_changed: bool, is_recorded: bool, has_new_tasks: bool) -> bool:
-    """Whether to restore an existing stack's previous deployment after one of its services has failed.
-
-    `failed` is that service's state before the deploy, or None if it is new. `is_changed` says that the deploy changed
-    it, `has_new_tasks` that its tasks got another spec, and `is_recorded` that the stack got a new deployment.
-    """
-    # This completes an interrupted `up`. The managers may have rolled the failed service back, but not the others.
-    if failed is not None and failed.continues_update(has_new_tasks=has_new_tasks):
-        return True
-    if failed is not None and failed.was_rolled_back and has_new_tasks:
-        return True
-    # Going back does not help a service that did not work before, and would block a fix of the other services.
-    return is_recorded and (failed is None or (failed.is_working and is_changed))
 
 
 def repair_round(
@@ -158,22 +133,13 @@ def repair_round(
     return reachable(members, lambda name: dependents[name])
 
 
-def were_rolled_back(
-    names: Collection[str], *, before: Mapping[str, ServiceState], after: Mapping[str, ServiceState]
-) -> bool:
-    """Whether the managers have reverted an update of each of these services that was under way `before`."""
-    return all(
-        name in before and name in after and before[name].has_unfinished_update and after[name].was_rolled_back
-        for name in names
-    )
-
-
-def _track_record(service: Service, observation: Observation, watch: Watch) -> _TrackRecord:
+def _track_record(service: Service, observation: Observation, watch: Watch, verified_at: float) -> _TrackRecord:
     tasks = observation.tasks
     now = observation.assessed_at
 
     ready = [task for task in tasks if is_ready(task)]
-    passed_ids = frozenset(task.id for task in ready if watched_until(service, task, watch) <= now)
+    verified = {task.id for task in ready if (task.status.running_at or task.status.timestamp) < verified_at}
+    passed_ids = frozenset(t.id for t in ready if t.id in verified or watched_until(service, t, watch) <= now)
 
     # Up to 0.6.0, only the history shows what a slot's earlier tasks did.
     relevant = without_history(service, tasks) if any(task.earlier for task in tasks) else tasks

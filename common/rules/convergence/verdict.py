@@ -78,6 +78,20 @@ def evaluate(goal: Goal, observation: Observation, timers: Timers, now: float) -
     return _evaluate_service(goal, service, observation, timers, now)
 
 
+def goal_before_request(service: Service, tasks: Sequence[Task]) -> Goal:
+    """Return the goal for a request that is about to be made, so that earlier failures and updates are ignored."""
+    running = frozenset(task.id for task in tasks if task.state is TaskState.RUNNING)
+    return Goal(
+        service.id,
+        service.spec.name,
+        baseline=service.update_status,
+        previously_ended_ids=frozenset(task.id for task in tasks if task.state.is_terminal),
+        watch=Watch(was_listening=is_listening(tasks), exempt_ids=running),
+        previous_exits=exit_counts(service, tasks),
+        previous_spec=service.spec,
+    )
+
+
 def is_unchanged(goal: Goal, observation: Observation) -> bool:
     """Whether the request has neither changed the service nor resumed its update."""
     service = observation.service

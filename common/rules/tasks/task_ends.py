@@ -69,3 +69,7 @@ def exit_cause(task: Task) -> str:
     if task.state is TaskState.COMPLETE:
         return task_error(task) or "task: exited with status 0"
     return task_error(task) or (task.status.message if task.state.is_failure else "") or task.stop_why
+
+
+def has_ended_by(task: Task, at: float) -> bool:
+    return task.state.is_terminal and max(task.created_at, task.status.timestamp) <= at

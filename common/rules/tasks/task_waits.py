@@ -9,9 +9,10 @@ from datetime import UTC, datetime
 from typing import Final
 
 from pyswarm.common.rules.tasks.served_ports import PORT_WAIT_SECONDS, is_awaiting_ports, lost_port_problem
+from pyswarm.common.rules.tasks.stop_order import stop_seconds
 from pyswarm.proto.model.objects import Service, Task, TaskStatus
 from pyswarm.proto.model.reasons import WAIT_CODES, ReasonCode, StateReason, known_reason
-from pyswarm.proto.model.spec import UpdateConfig
+from pyswarm.proto.model.spec import TaskSpec, UpdateConfig
 from pyswarm.proto.model.states import PrefetchState, TaskState, UpdateState
 
 PHASES: Final = {TaskState.PREPARING: "preparing", TaskState.STARTING: "starting", TaskState.RUNNING: "stopping"}
@@ -29,6 +30,8 @@ PORT_STALL_SECONDS_MIN: Final = 2 * PORT_WAIT_SECONDS
 _MISSED_REPORTS_MAX: Final = 3
 _UNITS: Final = {"MB": 1_000_000, "kB": 1000}
 _CHECK_CODES: Final = (ReasonCode.WAITING_FOR_CHECK, ReasonCode.CHECK_FAILS, ReasonCode.NOT_READY, ReasonCode.UNHEALTHY)
+
+_ORDINARY_STOP_SECONDS: Final = stop_seconds(TaskSpec())
 
 
 def wait_reason(task: Task, *, with_detail: bool = False) -> str:
@@ -160,6 +163,17 @@ def progress_due_at(task: Task, deadline_seconds: float, *, since: float) -> flo
         limit = stall_limit_seconds(status, deadline_seconds, waited_seconds=task.updated_at - status.timestamp)
         return max(since, task.updated_at) + limit
     return max(since, status.timestamp if task.state >= TaskState.READY else 0.0) + deadline_seconds
+
+
+def predecessor_stop_seconds(service: Service, task: Task) -> float:
+    """Return what a new task gets beyond its progress deadline, because the task that it replaces may stop slowly.
+
+    The deadline itself covers an ordinary stop.
+    """
+    if task.state > TaskState.READY or service.previous_spec is None:
+        return 0.0
+    seconds = stop_seconds(service.previous_spec.task_template)
+    return seconds if seconds > _ORDINARY_STOP_SECONDS else 0.0
 
 
 def stall_limit_seconds(status: TaskStatus, deadline_seconds: float, *, waited_seconds: float) -> float:

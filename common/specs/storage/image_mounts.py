@@ -1,6 +1,6 @@
 """Rules about image mounts and volume seeds that managers, agents and clients share (pure)."""
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Final
 
 from msgspec.structs import replace
@@ -40,6 +40,16 @@ def is_project_folder(mount: Mount) -> bool:
 def folders_without_image(task: TaskSpec) -> set[tuple[str, str]]:
     """Return the volumes and subpaths of the project's folders that a task mounts, but sends no files to."""
     return {(m.source, m.subpath) for m in mounts_of(task) if is_project_folder(m) and not m.merge_image}
+
+
+def merged_folders(specs: Iterable[ServiceSpec]) -> set[tuple[str, str]]:
+    return {key for spec in specs for key in merges_of(spec.task_template)}
+
+
+def first_merges(*, old: Collection[ServiceSpec], new: Iterable[ServiceSpec]) -> set[tuple[str, str]]:
+    """Return the folders that the old services mount, and to which only the new ones send files."""
+    without_files = {key for spec in old for key in folders_without_image(spec.task_template)} - merged_folders(old)
+    return without_files & merged_folders(new)
 
 
 def with_converted_copies(spec: ServiceSpec, volumes: Iterable[Mount]) -> ServiceSpec:

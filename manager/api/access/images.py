@@ -10,10 +10,10 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from pyswarm.common.specs.refusals import Refusal
-from pyswarm.common.values.image_reference import DEFAULT_REGISTRY, ImageReference, parse_reference
+from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.access.scope import existing_stacks, is_reserved_stack
-from pyswarm.manager.core.operations.cluster_images import current_image, images_named
+from pyswarm.manager.core.operations.cluster_images import current_image, images_named, stacks_in_name
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import InvalidReference
 from pyswarm.proto.model.objects import ClusterImage, Service
@@ -45,12 +45,12 @@ def is_foreign(rights: Rights, snapshot: Snapshot, text: str) -> bool:
     # A stack may load a copy of a registry's image, which must not restrict the services that already run that one.
     is_loaded = not any(image.built_on for image in by_digest)
     templates = (service.spec.task_template for service in snapshot.services())
-    return not (is_loaded and not _possible_stacks(reference) and any(text in images_of(t) for t in templates))
+    return not (is_loaded and not stacks_in_name(reference) and any(text in images_of(t) for t in templates))
 
 
 def owner_of(rights: Rights, snapshot: Snapshot, name: str, requested_stack: str) -> str:
     """Return the stack that will own a name that the caller writes, or "" for none. Raises InvalidReference."""
-    stacks = _possible_stacks(parse_reference(name))
+    stacks = stacks_in_name(parse_reference(name))
     if requested_stack:
         return requested_stack if requested_stack in stacks else ""
     if (current := current_image(snapshot, name)) is not None:
@@ -64,7 +64,7 @@ def write_refusals(
     rights: Rights, snapshot: Snapshot, services: "ServiceRules", *, name: str, stack: str
 ) -> Iterator[Refusal]:
     """Yield the reason why an operator may not point a normalized name at a new image that `stack` owns."""
-    if not (stack and rights.has_stack(stack) and stack in _possible_stacks(parse_reference(name))):
+    if not (stack and rights.has_stack(stack) and stack in stacks_in_name(parse_reference(name))):
         own = f"one of your stacks ({', '.join(rights.scope.stacks)})" if rights.scope else "a stack"
         message = f"an operator may store only images named STACK_NAME, without a registry or path, for {own}"
         yield Refusal("image", name, "", message, "Rename the image, or ask an admin to store it for everyone.")
@@ -85,14 +85,6 @@ def write_refusals(
 
 def _is_unreadable(rights: Rights, images: Collection[ClusterImage]) -> bool:
     return bool(images) and not any(map(rights.can_read_image, images))
-
-
-def _possible_stacks(reference: ImageReference) -> list[str]:
-    """Return the stacks for which a name has the form `STACK_NAME`, shortest first."""
-    name = reference.repository.removeprefix("library/")
-    if reference.registry != DEFAULT_REGISTRY or "/" in name:
-        return []
-    return [name[:position] for position, character in enumerate(name) if character == "_"]
 
 
 def _uses_name(service: Service, name: str) -> bool:

@@ -25,7 +25,8 @@ from pyswarm.manager.store.kinds import KIND_OF, Kind, stacks_of
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.confinement import AUTO
 from pyswarm.proto.model.object_union import Object
-from pyswarm.proto.model.objects import Config, Network, Secret, Service, Stack, revision_id
+from pyswarm.proto.model.objects import Config, Network, Secret, Service, revision_id
+from pyswarm.proto.model.releases import Stack
 from pyswarm.proto.model.resources import ResourceRequirements, combine
 from pyswarm.proto.model.spec import Companion, ServiceSpec, TaskSpec, reservations_of
 from pyswarm.proto.model.states import Concurrency, UpdateState
@@ -194,8 +195,8 @@ def _usage(snapshot: Snapshot, obj: Object | None) -> Usage:
             return usage + _stored(obj.spec)
         case Secret() | Config() | Network():
             return _stored(obj.spec)
-        case Stack():
-            return _stored((obj.services, obj.networks))
+        case Stack() if obj.history:
+            return _in_blocks(obj.history[-1].size_bytes)  # as with a service, its history does not count
         case ManagedVolume() if obj.cluster is not None:
             limit_bytes = cluster_options(obj.cluster.options).limit_bytes
             return Counter(disk_bytes=limit_bytes, no_volume_limit=int(not limit_bytes), store_bytes=_BLOCK_BYTES)
@@ -212,7 +213,11 @@ def _fallback_usage(snapshot: Snapshot, service: Service) -> Usage:
 
 
 def _stored(value: object) -> Usage:
-    return Counter(store_bytes=-(-len(msgpack.encode(value)) // _BLOCK_BYTES) * _BLOCK_BYTES)
+    return _in_blocks(len(msgpack.encode(value)))
+
+
+def _in_blocks(size_bytes: int) -> Usage:
+    return Counter(store_bytes=-(-size_bytes // _BLOCK_BYTES) * _BLOCK_BYTES)
 
 
 def _task_usage(snapshot: Snapshot, spec: ServiceSpec) -> Usage:

@@ -18,6 +18,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.object_union import Object
 from pyswarm.proto.model.objects import AsSent, ClusterImage, Service
+from pyswarm.proto.model.releases import ReleaseStatus
 from pyswarm.proto.model.users import User, UserRole
 
 Stored = TypeVar("Stored", bound=Object)
@@ -56,6 +57,14 @@ class Rights(Struct, frozen=True):
         if isinstance(subject, Service):
             subject = cast("Stored", with_requested_specs(subject))
         return subject if self.is_admin else redaction.redact(subject, self.role, self.scope)
+
+    def redact_release(self, status: ReleaseStatus) -> ReleaseStatus:
+        """The leader words a release's failure, and sees all stacks."""
+        failure = status.failure
+        if failure is not None:
+            failure = replace(failure, reason=self.mask(failure.reason), remedy=self.mask(failure.remedy))
+        warnings = tuple(map(self.mask, status.warnings))
+        return replace(status, failure=failure, note=self.mask(status.note), warnings=warnings)
 
     def mask(self, text: str) -> str:
         """Hide the names of other stacks' objects in a stored status message or an agent's error."""

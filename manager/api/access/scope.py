@@ -12,7 +12,8 @@ from pyswarm.manager.core.ownership.references import Dependent
 from pyswarm.manager.core.ownership.volume_owners import owning_stacks
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition
-from pyswarm.proto.model.objects import STACK_LABEL, Config, Network, Revision, Secret, Service, Stack
+from pyswarm.proto.model.objects import STACK_LABEL, Config, Network, Revision, Secret, Service
+from pyswarm.proto.model.releases import Release, Stack, name_of_stack
 from pyswarm.proto.model.users import PortRange, User, UserSpec
 
 Labelled = Service | Secret | Config | Network
@@ -54,7 +55,7 @@ class Scope(Struct, frozen=True):
         """Whether a dependent is a stack or service in the scope. A removed service may be known only by its name."""
         holder, spec = dependent.holder, dependent.spec
         if spec is None:
-            return isinstance(holder, Stack) and self.has_stack(holder.id)
+            return isinstance(holder, Stack | Release) and self.has_stack(name_of_stack(holder))
         stack = spec.labels.get(STACK_LABEL)
         if isinstance(holder, Revision) and snapshot.service(holder.service_id) is None:
             return self.has_name(spec.name) and (stack is None or self.has_stack(stack))

@@ -34,7 +34,8 @@ from pyswarm.manager.core.references.proxy_network import PROXY_NETWORK
 from pyswarm.manager.core.tasks.revisions import fallback_versions
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.networks import BUILT_IN, NetworkReference
-from pyswarm.proto.model.objects import STACK_LABEL, VERSION_OF_LABEL, Secret, Service, Stack
+from pyswarm.proto.model.objects import STACK_LABEL, VERSION_OF_LABEL, Secret, Service
+from pyswarm.proto.model.releases import Release, Stack
 from pyswarm.proto.model.routes import HostCertificate, Proxy
 from pyswarm.proto.model.spec import (
     PortConfig,
@@ -138,7 +139,7 @@ class ServiceRules:
         if not self._is_in_scope(dependent):
             return True
         if spec is None:
-            return not isinstance(holder, Stack)
+            return not isinstance(holder, Stack | Release)
         if isinstance(holder, Service) and dependent.need is Need.NOW:
             return any(self.change_refusals(holder))
         # `Dependents` keeps its specs alive, so their `id` identifies them.
@@ -214,7 +215,7 @@ class ServiceRules:
                 remedy = f"Use a {kind} that has your stack's label, {STACK_LABEL}."
                 yield f"{kind}s", f"{kind} {name or id} was not found in your stacks", remedy
         for image in images_of(spec.task_template):
-            if is_foreign(self._rights, snapshot, image):
+            if is_foreign(self._rights, snapshot, image) and not _has_run_in_stack(snapshot, spec, image):
                 remedy = (
                     "Name an image of your stacks or of a registry, or one that an admin has stored in the cluster."
                 )
@@ -312,3 +313,13 @@ def _name_findings(scope: Scope, snapshot: Snapshot, spec: ServiceSpec) -> Itera
     labels = (container.labels.get(STACK_LABEL) for container in containers_of(template))
     if any(label is not None and not scope.has_stack(label) for label in labels):
         yield "labels", f"the container label {STACK_LABEL} names another stack", "Remove that label."
+
+
+def _has_run_in_stack(snapshot: Snapshot, spec: ServiceSpec, image: str) -> bool:
+    """A stack may keep an image that somebody with the right has given it, as in a promotion, and return to it."""
+    stack = spec.labels.get(STACK_LABEL, "")
+    if not stack or "@" not in image:
+        return False  # a tag may come to mean a newer image
+    specs = [each for s in snapshot.services_of_stack(stack) for each in (s.spec, s.previous_spec) if each is not None]
+    specs += (each for release in snapshot.found_by(Release, "stack", stack) for each in release.services)
+    return any(image in images_of(each.task_template) for each in specs)

@@ -1,6 +1,9 @@
 """The part of the cluster that a scoped user sees: a filtered snapshot, and a filter for events (pure).
 
 Read methods run unchanged on the filtered snapshot, so other stacks are "not found" and match no prefix. It is built
+from pyswarm.proto.model.releases import Release
+from pyswarm.proto.model.releases import Release
+from pyswarm.proto.model.releases import Release
 from the objects that are known to be visible: a new kind is absent until it is added here.
 """
 
@@ -29,9 +32,9 @@ from pyswarm.proto.model.objects import (
     Scale,
     Secret,
     Service,
-    Stack,
     Task,
 )
+from pyswarm.proto.model.releases import Release, Stack
 from pyswarm.proto.model.spec import images_of
 from pyswarm.proto.model.volumes import ManagedVolume
 
@@ -63,6 +66,7 @@ def _visible_objects(snapshot: Snapshot, scope: Scope) -> Iterator[Object]:
     yield from filter(scope.can_see, snapshot.configs())
     yield from filter(scope.can_see, snapshot.all(Network))
     yield from (stack for stack in snapshot.stacks() if scope.has_stack(stack.id))
+    yield from (release for release in snapshot.all(Release) if scope.has_stack(release.stack))
     yield from _visible_locations(snapshot, scope)
     yield from (volume for volume in snapshot.all(ManagedVolume) if scope.has_volume(snapshot, volume.name))
     yield from (attachment for attachment in snapshot.all(Attachment) if attachment.container_id in tasks)

@@ -41,9 +41,9 @@ from pyswarm.proto.model.objects import (
     Scale,
     Secret,
     Service,
-    Stack,
     Task,
 )
+from pyswarm.proto.model.releases import Release, Stack, name_of_stack
 from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, VolumeOperation
 
@@ -117,9 +117,11 @@ class PlanCheck:
                 pass
             case Attachment() as before, None if ("network", before.network_id) in self._deleted:
                 pass
-            case (Stack() | None) as before, Stack() as after if self._rights.has_stack(after.id):
-                yield from self._stack_network_refusals(before, after)
-            case Stack() as before, None if self._rights.has_stack(before.id):
+            case None, Release() as after if self._rights.has_stack(after.stack):
+                yield from self._release_network_refusals(after)
+            case (_, (Stack() | Release()) as record) | ((Stack() | Release()) as record, None) if (
+                self._rights.has_stack(name_of_stack(record))
+            ):
                 pass
             case (_, ManagedVolume() as volume) | (ManagedVolume() as volume, None) if self._is_from_mounts(
                 volume.id, new
@@ -173,12 +175,12 @@ class PlanCheck:
             if payload is not None:
                 yield from self._services.payload_refusals(payload)
 
-    def _stack_network_refusals(self, old: Stack | None, new: Stack) -> Iterator[Refusal]:
-        """Check a stack's recorded specs for existing networks, which a deploy does not apply.
+    def _release_network_refusals(self, new: Release) -> Iterator[Refusal]:
+        """Check a release's specs for existing networks, which a deploy does not apply.
 
         Such a spec would still take effect if the network were removed and an admin rolled the stack back.
         """
-        recorded = (*old.networks, *old.previous_networks) if old is not None else ()
+        recorded = [spec for old in self._snapshot.found_by(Release, "stack", new.stack) for spec in old.networks]
         for spec in new.networks:
             existing = self._snapshot.named(Network, spec.name)
             if existing is not None and spec not in recorded:

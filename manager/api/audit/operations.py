@@ -29,6 +29,7 @@ ENGINE_PREFIX: Final = "docker."
 """The prefix of actions from Docker's API."""
 
 _ACTIONS: Final[Mapping[str, str]] = {
+    "AbortRelease": "stack.abort",
     "ApplyStack": "stack.deploy",
     "Backup": "cluster.backup",
     "CancelVolumeOperation": "volume.cancel",
@@ -56,12 +57,15 @@ _WORD: Final = re.compile(r"[A-Z][a-z]+|[A-Z]+(?![a-z])")
 _GENERIC_NOUNS: Final = frozenset({"", "payload"})
 """In an action, these nouns are replaced by the kind of the written object."""
 
-_DERIVED_KINDS: Final = frozenset({"revision", "task", "home", "folders", "location", "scale", "owner", "removed_user"})
+_DERIVED_KINDS: Final = frozenset(
+    {"revision", "task", "home", "folders", "location", "scale", "owner", "removed_user", "release"}
+)
 """Kinds that are only written as a side effect of other changes, and are left out of records."""
 
 _UNLISTED_FIELDS: Final = frozenset(
     {"version", "updated_at", "previous_spec", "spec_version", "as_sent", "availability_since", "update_status"}
     | {"services", "networks", "previous", "previous_networks", "earlier", "deploys", "virtual_addresses"}
+    | {"history", "current", "submitted_version", "rollout", "waiting", "baseline", "hand_changes"}
     | {"is_update_repeated", "working_version", "removed_slots", "identities"}
 )
 """Bookkeeping of stored objects, such as a stack's copy of its services."""

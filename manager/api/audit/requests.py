@@ -18,7 +18,7 @@ from pyswarm.proto.v1 import audit_pb2, control_pb2, relay_pb2
 
 _OBJECT_FIELDS: Final = (
     *("volume.name", "backup.volume", "name", "user", "id", "spec.name", "ids", "object"),
-    *("target", "registry", "reference", "service_id", "node_id"),
+    *("target", "registry", "reference", "service_id", "node_id", "stack"),
 )
 """The first of these fields that is set names a request's object."""
 

@@ -14,8 +14,10 @@ from pyswarm.manager.api.explain.explanation import (
     explain_task,
 )
 from pyswarm.manager.api.explain.history import Commits
+from pyswarm.manager.api.explain.stacks import explain_stack
 from pyswarm.manager.api.feature import Feature
 from pyswarm.manager.api.selection import nodes_named, one_node, one_service, resolve_task
+from pyswarm.manager.core.releases.history import require_stack
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import InvalidArgument, NotFound
@@ -30,7 +32,7 @@ def explain(
     features: Sequence[Feature] = (),
     now: float = 0.0,
 ) -> Explanation:
-    """Explain the service, node or task with this name, tried in that order; then try the name as an id prefix.
+    """Explain the service, node, task or stack with this name, tried in that order; then try it as an id prefix.
 
     Raises NotFound, InvalidArgument.
     """
@@ -61,17 +63,15 @@ def _explain(
         return explain_node(view, node, [(at, (replace(e, object=rights.redact(e.object)),)) for at, e in node_events])
     except NotFound:
         pass
+    if view.stack(name) is not None or view.services_of_stack(name):
+        return explain_stack(snapshot, require_stack(view, name), now=now)
     try:
         service = one_service(view, name)
         return explain_service(snapshot, service, commits, now=now)
     except NotFound:
-        is_stack = any(service.stack == name for service in view.services())
         remedy = "`pyswarm service ps SERVICE`, `service ls` and `node ls` list them."
         remedy = full_name_suggestion(view.services(), name) or remedy
-        raise NotFound(
-            f"no task, service or node is called {name}",
-            remedy=f"It is a stack: `pyswarm stack ps {name}` lists its tasks." if is_stack else remedy,
-        ) from None
+        raise NotFound(f"no task, service or node is called {name}", remedy=remedy) from None
 
 
 def _masked(explanation: Explanation, rights: Rights) -> Explanation:

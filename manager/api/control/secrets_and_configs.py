@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from pyswarm.common.validation.secrets_configs import validate_payload
 from pyswarm.manager.api.access.checks import authorize, check_may_compare, check_request, permitted
 from pyswarm.manager.api.access.rights import Rights
-from pyswarm.manager.api.caller import caller_rights, in_callers_thread, visible_part
+from pyswarm.manager.api.caller import caller_name, caller_rights, in_callers_thread, visible_part
 from pyswarm.manager.api.feature import Feature
 from pyswarm.manager.api.selection import find_configs, find_secrets, one_config, one_secret
 from pyswarm.manager.api.servicer import StoreServicer
@@ -20,6 +20,7 @@ from pyswarm.manager.core.operations.payload_removal import remove_payload
 from pyswarm.manager.core.operations.secret_rotation import Rotation, prune_payloads, rotate_payload, versions_of
 from pyswarm.manager.core.operations.secrets import create_payload, relabel_payload
 from pyswarm.manager.core.references.payloads import newest_config, newest_secret
+from pyswarm.manager.core.releases.hand_changes import with_hand_changes
 from pyswarm.manager.store.changes import Delete, Plan
 from pyswarm.manager.store.gather import Decide, IndependentCreation
 from pyswarm.manager.store.kinds import name_key
@@ -154,7 +155,7 @@ class PayloadMethods(StoreServicer):
             plan, rotation = rotate_payload(
                 snapshot, payload, request.data, new_id=self._entropy.new_id, hooks=self._features
             )
-            return plan
+            return with_hand_changes(snapshot, plan, user=caller_name(), now=self._clock.now())
 
         if rights.is_admin and request.kind == "secret":
             await self._check_rotation(request.name, request.data, rights)

@@ -1,11 +1,15 @@
-"""Stack methods of the Control service: apply, plan (dry run), roll back and remove."""
+"""Stack methods of the Control service: submit a release or plan one (dry run), and remove a stack."""
 
+import math
+import re
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from msgspec.structs import replace
 
+from pyswarm.common import previous_release
 from pyswarm.common.clock import Clock
+from pyswarm.common.rpc.identity import current_user
 from pyswarm.common.specs.content_policy import ContentPolicy
 from pyswarm.common.specs.differences import differences
 from pyswarm.common.specs.port_notices import describe_changed_access
@@ -18,8 +22,8 @@ from pyswarm.manager.api.access.managed_objects import check_callers_changes
 from pyswarm.manager.api.access.quotas import check_quotas
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.access.scope import check_new_stack
-from pyswarm.manager.api.caller import caller_rights, check_caller_waits, in_callers_thread
-from pyswarm.manager.api.control.folder_search import Survey, search_folders, with_found_folders
+from pyswarm.manager.api.caller import caller_name, caller_rights, check_caller_waits, if_visible, in_callers_thread
+from pyswarm.manager.api.control.folder_search import Answers, Survey, search_folders, with_found_folders
 from pyswarm.manager.api.control.registry_logins import logins_in
 from pyswarm.manager.api.control.secrets_and_configs import config_spec, off_loop_for_templates, secret_spec
 from pyswarm.manager.api.explain.keeps_text import describe_keeps
@@ -27,32 +31,43 @@ from pyswarm.manager.api.explain.preview import ServicePreview, changed_specs, f
 from pyswarm.manager.api.feature import Feature, StackWrite
 from pyswarm.manager.api.servicer import StoreServicer
 from pyswarm.manager.core.operations.name_collisions import check_joined_names
-from pyswarm.manager.core.operations.registry_logins import with_service_logins
-from pyswarm.manager.core.operations.stack_history import check_unchanged_since
-from pyswarm.manager.core.operations.stacks import (
-    DeployOptions,
-    StackChange,
-    StackDecision,
-    apply_stack,
-    remove_stack,
-    rollback_stack,
-)
+from pyswarm.manager.core.operations.stacks import DeployOptions, StackChange, edit_for_deploy, remove_stack
 from pyswarm.manager.core.orchestrator.start_order import describe_dependencies
 from pyswarm.manager.core.references.payloads import newest_secret
 from pyswarm.manager.core.references.proxy_network import as_requested
+from pyswarm.manager.core.releases.history import check_unchanged_since, require_release, require_stack
+from pyswarm.manager.core.releases.promotion import draft_promotion
+from pyswarm.manager.core.releases.rollback import draft_rollback
+from pyswarm.manager.core.releases.submission import (
+    Author,
+    Draft,
+    check_may_release,
+    draft_deploy,
+    reverted_changes,
+    submit,
+)
+from pyswarm.manager.core.releases.transitions import Context
 from pyswarm.manager.core.tasks.deferred_defaults import DESCRIPTIONS, noticeable_defaults
 from pyswarm.manager.store.batch import check_fits_one_entry
 from pyswarm.manager.store.changes import Create, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.codec.messages import from_message
-from pyswarm.proto.errors import OutOfSequence
+from pyswarm.proto.codec.messages import check_understood, from_message
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.model.networks import NetworkSpec
-from pyswarm.proto.model.objects import STACK_LABEL, Service, Stack
+from pyswarm.proto.model.objects import STACK_LABEL, Service
+from pyswarm.proto.model.releases import ReleaseOptions, ReleasePolicy
 from pyswarm.proto.model.spec import ConfigSpec, SecretSpec, ServiceSpec
 from pyswarm.proto.v1 import control_pb2 as pb
 
 FORECAST_SECONDS: Final = 15.0
 """Half of the CLI's timeout, so that a stack that is too large to simulate can still be deployed."""
+
+
+_COMMIT: Final = re.compile(r"([0-9a-f]{4,64}(-dirty)?)?")
+
+_NO_FOLDERS: Final[Answers] = {}
+
+Drafter = Callable[[Context], Draft]
 
 
 class StackMethods(StoreServicer):
@@ -62,62 +77,90 @@ class StackMethods(StoreServicer):
     _survey: Survey | None
 
     async def ApplyStack(self, request: pb.ApplyStackRequest, context: Any) -> pb.ApplyStackResponse:
-        return await self._write_stack(await self._validated_decision(request))
-
-    async def RollbackStack(self, request: pb.RollbackStackRequest, context: Any) -> pb.ApplyStackResponse:
-        def decide(snapshot: Snapshot) -> StackDecision:
-            visible = _if_visible(snapshot, request.name)
-            check_unchanged_since(visible, request.name, request.unchanged_since)
-            plan, outcome = rollback_stack(
-                visible, request.name, undo=request.undo, new_id=self._entropy.new_id, hooks=self._features
-            )
-            written = (change.object for change in plan.changes if isinstance(change, Create | Update))
-            specs = [obj.spec for obj in written if isinstance(obj, Service)]
-            return plan, self._with_warnings(visible, StackWrite(request.name, specs, plan, is_rollback=True), outcome)
-
-        return await self._write_stack(decide)
-
-    async def RemoveStack(self, request: pb.RemoveStackRequest, context: Any) -> pb.RemoveStackResponse:
-        removed = await self._write_stack(
-            lambda snapshot: remove_stack(_if_visible(snapshot, request.name), request.name)
-        )
-        return pb.RemoveStackResponse(changes=removed.changes)
+        draft_of = await self._validated_decision(request)
+        return await self._submit(draft_of, await search_folders(self._survey, self._store.view, request.services))
 
     async def PlanStack(self, request: pb.ApplyStackRequest, context: Any) -> pb.StackPlan:
-        decide = await self._with_folders(await in_callers_thread(self._apply_decision, request), request)
+        draft_of = await in_callers_thread(self._deploy_decision, request)
+        return await self._dry_run(draft_of, await search_folders(self._survey, self._store.view, request.services))
+
+    async def RollbackStack(self, request: pb.RollbackStackRequest, context: Any) -> pb.ApplyStackResponse:
+        return await self._submit(_rollback_decision(request))
+
+    async def PlanRollbackStack(self, request: pb.RollbackStackRequest, context: Any) -> pb.StackPlan:
+        return await self._dry_run(_rollback_decision(request))
+
+    async def PromoteStack(self, request: pb.PromoteStackRequest, context: Any) -> pb.ApplyStackResponse:
+        return await self._submit(_promotion_decision(request))
+
+    async def PlanPromoteStack(self, request: pb.PromoteStackRequest, context: Any) -> pb.StackPlan:
+        return await self._dry_run(_promotion_decision(request))
+
+    async def RemoveStack(self, request: pb.RemoveStackRequest, context: Any) -> pb.RemoveStackResponse:
+        outcome: Sequence[StackChange] = ()
+
+        def decide(snapshot: Snapshot) -> Plan:
+            nonlocal outcome
+            plan, outcome = remove_stack(if_visible(snapshot, request.name), request.name)
+            return plan
+
+        await self._write_stack(decide)
+        return pb.RemoveStackResponse(changes=map(_change_message, outcome))
+
+    async def _submit(self, draft_of: Drafter, folders: Answers = _NO_FOLDERS) -> pb.ApplyStackResponse:
+        response, user = pb.ApplyStackResponse(), current_user()
+        author = Author(caller_name(), user.id if user is not None else "")
+
+        def decide(snapshot: Snapshot) -> Plan:
+            nonlocal response
+            context = self._context(snapshot)
+            draft = draft_of(context)
+            submission = submit(context, draft, author)
+            if submission.number:
+                _authorize_draft(snapshot, draft)  # the writer sees only the first stage
+
+            warnings = self._warnings(snapshot, draft)
+            if draft.rollout.options.policy == ReleasePolicy.PAUSE:
+                warnings += (f"a change by hand is overwritten: {line}" for line in reverted_changes(snapshot, draft))
+            changes = map(_change_message, submission.changes)
+            response = pb.ApplyStackResponse(changes=changes, warnings=warnings, release=submission.number)
+            return with_found_folders(snapshot, submission.plan, folders)
+
+        version = await self._write_stack(decide)
+        response.version = version
+        return response
+
+    async def _dry_run(self, draft_of: Drafter, folders: Answers = _NO_FOLDERS) -> pb.StackPlan:
         snapshot, rights = await self._read(), caller_rights()
 
         def dry_run() -> pb.StackPlan:
             with rights.masking_errors():
-                plan, outcome = decide(snapshot)
-                authorize(rights, snapshot, plan.changes)
-                check_callers_changes(snapshot, plan.changes)
-                check_quotas(snapshot, plan.changes)
-                check_fits_one_entry(plan.changes)
-            return _plan_message(snapshot, plan, outcome, self._clock, rights, self._features)
+                draft = draft_of(self._context(snapshot))
+                _authorize_draft(snapshot, draft)
+                check_fits_one_entry((*draft.plan.changes, Create(draft.release)))
+                if draft.has_changes and not draft.is_one_off:
+                    check_may_release(snapshot, draft, Author(caller_name()))
+                warnings = self._warnings(snapshot, draft)
+            plan = with_found_folders(snapshot, draft.plan, folders)
+            message = _plan_message(snapshot, plan, draft.changes, warnings, self._clock, rights, self._features)
+            message.reverted_changes.extend(reverted_changes(snapshot, draft))
+            return message
 
         return await in_callers_thread(dry_run)
 
-    async def _validated_decision(self, request: pb.ApplyStackRequest) -> Callable[[Snapshot], StackDecision]:
+    def _context(self, snapshot: Snapshot) -> Context:
+        return Context(snapshot, now=self._clock.now(), new_id=self._entropy.new_id, hooks=self._features)
+
+    async def _validated_decision(self, request: pb.ApplyStackRequest) -> Drafter:
         drivers = [secret.spec.template_driver for secret in request.secrets]
         drivers += [config.template_driver for config in request.configs]
-        decide = await off_loop_for_templates(drivers, lambda: self._apply_decision(request))
-        return await self._with_folders(decide, request)
+        return await off_loop_for_templates(drivers, lambda: self._deploy_decision(request))
 
-    async def _with_folders(
-        self, decide: Callable[[Snapshot], StackDecision], request: pb.ApplyStackRequest
-    ) -> Callable[[Snapshot], StackDecision]:
-        answers = await search_folders(self._survey, self._store.view, request.services)
-
-        def decide_with_folders(snapshot: Snapshot) -> StackDecision:
-            plan, outcome = decide(snapshot)
-            return with_found_folders(snapshot, plan, answers), outcome
-
-        return decide_with_folders
-
-    def _apply_decision(self, request: pb.ApplyStackRequest) -> Callable[[Snapshot], StackDecision]:
+    def _deploy_decision(self, request: pb.ApplyStackRequest) -> Drafter:
         """Return the decision function. Raises InvalidArgument for a request that is invalid in any cluster state."""
         specs = [from_message(message, ServiceSpec) for message in request.services]
+        _check_client(request, specs)
+        release_options = _release_options(request)
         for spec in specs:
             validate_service_spec(spec)
         payloads: list[SecretSpec | ConfigSpec] = [secret_spec(s.spec, s.data) for s in request.secrets]
@@ -125,7 +168,7 @@ class StackMethods(StoreServicer):
         networks = [from_message(message, NetworkSpec) for message in request.networks]
         for network in networks:
             validate_network(network)
-        names, logins = [spec.name for spec in specs], logins_in(request.logins)
+        logins = logins_in(request.logins)
         policy = ContentPolicy(
             frozenset(request.kept_secrets), frozenset(request.rotated_secrets), request.rotates_configs
         )
@@ -133,26 +176,24 @@ class StackMethods(StoreServicer):
             retained_services=frozenset(request.retained_services),
             recreated_services=frozenset(request.recreated_services),
             restarted_services=frozenset(request.restarted_services),
-            is_undoable=request.is_undoable,
-            amends=request.amends,
             may_open_loopback_ports=request.may_open_loopback_ports,
         )
         rights = caller_rights()
         labelled = [replace(spec, labels={**spec.labels, STACK_LABEL: request.name}) for spec in networks]
 
-        def decide(snapshot: Snapshot) -> StackDecision:
+        def decide(context: Context) -> Draft:
+            snapshot = context.snapshot
             check_stack_request(rights, request.name)
             check_request(rights, snapshot, (*specs, *payloads, *labelled))
             stored_secrets = (newest_secret(snapshot, secret.spec.name) for secret in request.secrets)
             check_may_compare(rights, snapshot, filter(None, stored_secrets), stack=request.name)
             check_new_stack(snapshot, request.name)
             check_unchanged_since(snapshot, request.name, request.unchanged_since)
-            _check_not_removed(snapshot, request)
             check_joined_names(snapshot, request.name, specs, frozenset(request.joined_names))
             for spec in specs:
                 if (service := snapshot.service_by_name(spec.name)) is not None and service.stack == request.name:
                     check_keeps_inheritance(service.spec, spec)
-            plan, outcome = apply_stack(
+            edit = edit_for_deploy(
                 snapshot,
                 request.name,
                 specs,
@@ -162,54 +203,86 @@ class StackMethods(StoreServicer):
                 leaves_networks=request.leaves_networks,
                 prune=request.prune,
                 options=options,
-                new_id=self._entropy.new_id,
-                hooks=self._features,
+                new_id=context.new_id,
             )
-            outcome = self._with_warnings(snapshot, StackWrite(request.name, specs, plan), outcome)
-            return with_service_logins(snapshot, plan, names, logins, now=self._clock.now()), outcome
+            draft = draft_deploy(context, edit, release_options, retained=options.retained_services, logins=logins)
+            return replace(draft, requested=specs)
 
         return decide
 
-    def _with_warnings(
-        self, snapshot: Snapshot, write: StackWrite, outcome: tuple[StackChange, ...]
-    ) -> tuple[StackChange, ...]:
-        warnings = [text for f in self._features if f.stack_warnings for text in f.stack_warnings(snapshot, write)]
+    def _warnings(self, snapshot: Snapshot, draft: Draft) -> list[str]:
+        write = StackWrite(draft.release.stack, draft.requested, draft.plan, is_rollback=draft.rollout.is_rollback)
+        warnings = [*draft.warnings, *(warning for change in draft.changes for warning in change.warnings)]
+        warnings += (text for f in self._features if f.stack_warnings for text in f.stack_warnings(snapshot, write))
+
         requested = {spec.name: spec for spec in write.specs}
         for new in (change.object for change in write.plan.changes if isinstance(change, Update)):
             if isinstance(new, Service) and new.spec.name in requested and (old := snapshot.service(new.id)):
                 warnings += default_warnings(stored=old.spec, requested=requested[new.spec.name], written=new.spec)
-        if not warnings:
-            return outcome
-        first, *rest = outcome
-        return replace(first, warnings=(*first.warnings, *warnings)), *rest
+        return warnings
 
-    async def _write_stack(self, decide: Callable[[Snapshot], StackDecision]) -> pb.ApplyStackResponse:
-        outcome: Sequence[StackChange] = ()
-        is_recorded = False
-
-        def decide_plan(snapshot: Snapshot) -> Plan:
-            nonlocal outcome, is_recorded
-            plan, outcome = decide(snapshot)
-            is_recorded = any(isinstance(c, Create | Update) and isinstance(c.object, Stack) for c in plan.changes)
-            return plan
-
+    async def _write_stack(self, decide: Callable[[Snapshot], Plan]) -> int:
         async with self._writer.serialized():
             with caller_rights().masking_errors():
-                version, _ = await self._writer.update(decide_plan)
-        return pb.ApplyStackResponse(
-            changes=map(_change_message, outcome), version=version, warnings=_warnings(outcome), is_recorded=is_recorded
+                version, _ = await self._writer.update(decide)
+        return version
+
+
+def _rollback_decision(request: pb.RollbackStackRequest) -> Drafter:
+    check_understood(request)
+
+    def decide(context: Context) -> Draft:
+        require_stack(if_visible(context.snapshot, request.name), request.name)
+        return draft_rollback(context, request.name, request.release)
+
+    return decide
+
+
+def _promotion_decision(request: pb.PromoteStackRequest) -> Drafter:
+    check_understood(request)
+
+    def decide(context: Context) -> Draft:
+        require_stack(if_visible(context.snapshot, request.name), request.name)
+        source = require_stack(if_visible(context.snapshot, request.source), request.source)
+        release = require_release(context.snapshot, source.id, request.release or source.current)
+        return draft_promotion(context, request.name, release, reverts_hand_changes=request.reverts_hand_changes)
+
+    return decide
+
+
+def _authorize_draft(snapshot: Snapshot, draft: Draft) -> None:
+    """Raise unless the caller may make all changes of a release, within their quota."""
+    authorize(caller_rights(), snapshot, draft.plan.changes)
+    check_callers_changes(snapshot, draft.plan.changes)
+    check_quotas(snapshot, draft.plan.changes)
+
+
+def _check_client(request: pb.ApplyStackRequest, specs: Sequence[ServiceSpec]) -> None:
+    is_one_off = any(spec.task_template.one_off is not None for spec in specs)
+    if previous_release.CLIENTS_STAGE_UP and request.is_staged_by_client and not is_one_off:
+        raise FailedPrecondition(
+            "this client's `up` is too old for the cluster, whose managers carry out a deploy themselves",
+            remedy="Nothing was deployed. Upgrade pyswarm on this machine, and run the command again.",
         )
 
 
-def _if_visible(snapshot: Snapshot, stack: str) -> Snapshot:
-    """Return an empty snapshot if the stack is outside the caller's scope, so that it is reported as not found."""
-    return snapshot if caller_rights().has_stack(stack) else Snapshot()
+def _release_options(request: pb.ApplyStackRequest) -> ReleaseOptions:
+    """Raises InvalidArgument."""
+    options = from_message(request.options, ReleaseOptions)
+    if options.policy not in tuple(ReleasePolicy):
+        raise InvalidArgument(f"unknown release policy {options.policy!r}", remedy="Upgrade the managers.")
+    if not 0 <= options.timeout_seconds < math.inf:
+        raise InvalidArgument("a release's timeout must be a finite time", remedy="Correct --wait-timeout.")
+    if not _COMMIT.fullmatch(options.commit):
+        raise InvalidArgument("a release's commit must be a git object name", remedy="Leave it empty if there is none.")
+    return options
 
 
 def _plan_message(
     snapshot: Snapshot,
     plan: Plan,
     outcome: Sequence[StackChange],
+    warnings: list[str],
     clock: Clock,
     rights: Rights,
     features: Sequence[Feature],
@@ -217,7 +290,7 @@ def _plan_message(
     after = snapshot.with_changes(plan.changes, version=snapshot.version + 1)
     affected = {c.id: c for c in outcome if c.kind == "service" and c.action != "unchanged"}
     steps = [feature.simulate for feature in features if feature.simulate]
-    deadline, warnings = clock.monotonic() + FORECAST_SECONDS, _warnings(outcome)
+    deadline = clock.monotonic() + FORECAST_SECONDS
 
     def check() -> None:
         check_caller_waits()
@@ -269,20 +342,5 @@ def _planned_service(
     )
 
 
-def _check_not_removed(snapshot: Snapshot, request: pb.ApplyStackRequest) -> None:
-    """Raise OutOfSequence if a conditional deploy would bring back the stack whose deployment it continues.
-
-    A removed stack leaves no version to compare, so only `amends` tells such a request from a first deploy.
-    """
-    if not (request.unchanged_since and request.amends):
-        return
-    if snapshot.stack(request.name) is None and not snapshot.found_by(Service, "stack", request.name):
-        raise OutOfSequence(f"another command has removed stack {request.name} in the meantime")
-
-
 def _change_message(change: StackChange) -> pb.StackChange:
     return pb.StackChange(id=change.id, name=change.name, action=change.action, kind=change.kind)
-
-
-def _warnings(outcome: Sequence[StackChange]) -> list[str]:
-    return [warning for change in outcome for warning in change.warnings]

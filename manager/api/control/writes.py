@@ -17,7 +17,7 @@ from pyswarm.manager.api.access.checks import check_request
 from pyswarm.manager.api.access.quotas import has_quotas
 from pyswarm.manager.api.access.rights import Rights, storable_as_sent
 from pyswarm.manager.api.audit.auditor import note_request
-from pyswarm.manager.api.caller import caller_rights
+from pyswarm.manager.api.caller import authorize_caller, caller_name, caller_rights
 from pyswarm.manager.api.control import secrets_and_configs as payloads
 from pyswarm.manager.api.control.folder_search import Survey, search_folders, with_found_folders
 from pyswarm.manager.api.control.read_ahead import read_ahead
@@ -31,6 +31,7 @@ from pyswarm.manager.core.operations.registry_logins import with_service_logins
 from pyswarm.manager.core.operations.renewals import spec_of_update
 from pyswarm.manager.core.operations.service_versions import has_only_progressed
 from pyswarm.manager.core.references.proxy_network import as_requested
+from pyswarm.manager.core.releases.hand_changes import with_hand_changes
 from pyswarm.manager.store.batch import EntryTooLarge
 from pyswarm.manager.store.changes import Delete, Expect, NewId, Plan
 from pyswarm.manager.store.conflict import Conflict
@@ -71,12 +72,24 @@ class WriteMethods(StoreServicer):
         rights = caller_rights()
         update = service_update_decision(request, self._clock, rights, self._features, self._store.history)
         update = await self._with_folder_search(update, request.spec)
+        if request.rollback:
+            await self._prepare_rollback(request.id, update)
         async with self._serialized_if(depends_on_others=update_depends_on_others(request), labels=request.spec.labels):
             with rights.masking_errors():
                 version, plan = await self._writer.update(update)
         # If nothing changed, return the service as currently stored.
         written = plan.written(Service, version) or one_service(self._store.view, request.id, rights.can_see)
         return to_message(rights.redact(written), types_pb2.Service)
+
+    async def _prepare_rollback(self, name: str, decide: Decide) -> None:
+        snapshot, rights = await self._read(), caller_rights()
+        try:
+            authorize_caller(snapshot, decide(snapshot).changes)
+        except SwarmError:
+            return  # the write is refused in the same way, and records that
+        for feature in self._features:
+            if feature.before_rollback is not None:
+                await feature.before_rollback(snapshot, one_service(snapshot, name, rights.can_see))
 
     async def RemoveService(self, request: pb.RemoveServiceRequest, context: Any) -> pb.RemoveServiceResponse:
         await self._writer.update(service_remove_decision(request, caller_rights()))
@@ -263,6 +276,7 @@ def service_update_decision(
                 as_sent=as_sent,
                 has_login=bool(logins),
             )
+            plan = with_hand_changes(snapshot, plan, user=caller_name(), now=clock.now())
         return with_service_logins(snapshot, plan, (service.spec.name,), logins, now=clock.now())
 
     return decide

@@ -10,6 +10,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from pyswarm.common.rules.releases import describe_phase
 from pyswarm.common.specs.autoscale import format_autoscale
 from pyswarm.common.values.human import iso_time
 from pyswarm.manager.api.explain.conditions import condition_changes
@@ -17,8 +18,9 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
 from pyswarm.proto.model.networks import OVERLAY
 from pyswarm.proto.model.object_union import Object
-from pyswarm.proto.model.objects import Attachment, Config, Network, Node, Revision, Scale, Secret, Service, Stack, Task
+from pyswarm.proto.model.objects import Attachment, Config, Network, Node, Revision, Scale, Secret, Service, Task
 from pyswarm.proto.model.reboots import RebootOperation, RebootPhase, Reboots, RebootState
+from pyswarm.proto.model.releases import Stack
 from pyswarm.proto.model.volumes import Backup, ManagedVolume
 
 BACKUPS_MAX: Final = 500
@@ -236,7 +238,13 @@ def _tracked_attributes(subject: Object | None) -> Attributes:
             "runstate": _enum_text(subject.job_status.state),
         }
     if isinstance(subject, Stack):
-        return {"deploys": str(subject.deploys)}
+        # A release that waits is the newest, but the one under way goes on changing.
+        status = subject.status_of(subject.rollout.number) if subject.rollout else next(reversed(subject.history), None)
+        return {
+            **({"release": str(status.number), "phase": describe_phase(status), "user": status.user} if status else {}),
+            "waiting": str(subject.waiting.number) if subject.waiting else "",
+            "lock": subject.lock.reason if subject.lock else "",
+        }
     if isinstance(subject, Secret | Config):
         return {"labels": ",".join(f"{key}={value}" for key, value in sorted(subject.spec.labels.items()))}
     return {}

@@ -14,8 +14,14 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from pyswarm.common.specs.storage.image_mounts import without_seeds
-from pyswarm.common.values.image_reference import parse_reference, pinned
+from pyswarm.common.specs.storage.image_mounts import service_without_seeds, without_seeds
+from pyswarm.common.values.image_reference import (
+    DEFAULT_REGISTRY,
+    ImageReference,
+    parse_reference,
+    pinned,
+    without_digest,
+)
 from pyswarm.manager.core.tasks.conditions import is_short_of_space
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.tasks.revisions import active_fallback_revision, revisions_in_use
@@ -23,6 +29,7 @@ from pyswarm.manager.store.changes import Change, Create, Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, InvalidReference, NotFound
 from pyswarm.proto.model.objects import ClusterImage, Node, Revision, Service
+from pyswarm.proto.model.releases import Release
 from pyswarm.proto.model.resources import oci_architecture
 from pyswarm.proto.model.spec import images_of
 from pyswarm.proto.model.states import Availability
@@ -73,15 +80,28 @@ def current_image(snapshot: Snapshot, text: str) -> ClusterImage | None:
 
 
 def is_cluster_only(snapshot: Snapshot, text: str) -> bool:
-    """Whether no registry may be asked for a reference: it pins a cluster image, or the cluster built that tag."""
+    """Whether no registry may be asked for a reference: it pins a cluster image, or the cluster built that tag.
+
+    A pinned name of the form `STACK_NAME` is one that `up` has built, even if that image is gone.
+    """
     try:
         reference = parse_reference(text)
     except InvalidReference:
         return False  # the node reports it
     if not reference.digest:
         return any(image.built_on for image in images_named(snapshot, text))
+    if any(snapshot.stack(name) is not None for name in stacks_in_name(reference)):
+        return True
     images = snapshot.found_by(ClusterImage, "digest", reference.digest)
     return any(parse_reference(image.name).name == reference.name for image in images)
+
+
+def stacks_in_name(reference: ImageReference) -> list[str]:
+    """Return the stacks for which a name has the form `STACK_NAME`, shortest first."""
+    name = reference.repository.removeprefix("library/")
+    if reference.registry != DEFAULT_REGISTRY or "/" in name:
+        return []
+    return [name[:position] for position, character in enumerate(name) if character == "_"]
 
 
 def may_be_in_registry(images: Iterable[ClusterImage]) -> bool:
@@ -189,6 +209,15 @@ def remove_images(snapshot: Snapshot, text: str, visible: Collection[ClusterImag
                 f"service {used[image.id]} needs {image.name}", remedy="Remove the service, or give it another image."
             )
     return Plan(tuple(Delete("image", image.id, image.version) for image in images), why=f"{text} was removed")
+
+
+def remove_unused_images(snapshot: Snapshot, stack: str, references: Iterable[str]) -> list[Change]:
+    """Remove a stack's current and former images with the names of these references, unless a service needs them."""
+    used = _images_in_use(snapshot, with_rollbacks=False)
+    images = (image for name in sorted(set(map(without_digest, references))) for image in images_named(snapshot, name))
+    return [
+        Delete("image", image.id, image.version) for image in images if image.stack == stack and image.id not in used
+    ]
 
 
 def reconcile_images(
@@ -315,11 +344,11 @@ def _images_in_use(snapshot: Snapshot, *, with_rollbacks: bool) -> dict[str, str
             templates.append(without_seeds(fallback.task_template))
         used |= {_familiar(image): service.spec.name for template in templates for image in images_of(template)}
     for stack in snapshot.stacks() if with_rollbacks else ():
-        used |= {
-            _familiar(image): spec.name
-            for spec in stack.rollback_specs
-            for image in images_of(without_seeds(spec.task_template))
-        }
+        unfinished = {rollout.number for rollout in (stack.rollout, stack.waiting) if rollout is not None}
+        specs = list(map(service_without_seeds, stack.former_specs))
+        for release in snapshot.found_by(Release, "stack", stack.id):
+            specs += release.services if release.number in unfinished else map(service_without_seeds, release.services)
+        used |= {_familiar(image): spec.name for spec in specs for image in images_of(spec.task_template)}
     return used
 
 

@@ -17,6 +17,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import InvalidReference, NotFound, ResourceExhausted
 from pyswarm.proto.model.logins import Login, StoredLogin
 from pyswarm.proto.model.objects import Cluster, Service
+from pyswarm.proto.model.releases import Release
 from pyswarm.proto.model.spec import images_of
 
 CLUSTER_LOGINS_MAX: Final = 50
@@ -88,7 +89,8 @@ def _images_of(snapshot: Snapshot, service: Service) -> set[str]:
     """Return the images that a service may still pull: now, for tasks of an earlier revision, or after a rollback."""
     specs = [service.spec] if service.previous_spec is None else [service.spec, service.previous_spec]
     if (stack := snapshot.stack(service.stack)) is not None:
-        specs += [spec for spec in (*stack.services, *stack.rollback_specs) if spec.name == service.spec.name]
+        released = (spec for release in snapshot.found_by(Release, "stack", stack.id) for spec in release.services)
+        specs += [spec for spec in (*released, *stack.former_specs) if spec.name == service.spec.name]
     templates = [spec.task_template for spec in specs]
     templates += [revision.task_template for revision in revisions_in_use(snapshot, service)]
     return {image for template in templates for image in images_of(template)}

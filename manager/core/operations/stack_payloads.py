@@ -1,10 +1,10 @@
 """Plan the writes of a stack's secrets and configs during a deploy, a rollback or a removal (pure).
 
 Their data is immutable. A deploy with new content is rejected, unless it asks to keep the stored content or to create
-a new version (secret_rotation.py). The stack records the versions that it replaced, so that a rollback restores them.
+a new version (secret_rotation.py). A release records the versions that it replaced, so that a rollback restores them.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 
 from msgspec import Struct
 
@@ -65,20 +65,38 @@ def apply_payloads(
     return steps
 
 
-def restore_payloads(snapshot: Snapshot, replaced_ids: Iterable[str], *, new_id: NewId) -> Iterator[PayloadStep]:
-    """Yield new versions with the content of those that a deploy replaced.
+def restore_payloads(snapshot: Snapshot, replaced_ids: Sequence[str], *, new_id: NewId) -> list[PayloadStep]:
+    """Return new versions with the content from before the releases that replaced these, given the oldest first."""
+    contents = earlier_contents(snapshot, replaced_ids)
+    return [_rotation(newest, data, new_id) for newest, data in contents if data != newest.spec.data]
 
-    A version that has been rotated again since is skipped: its old content may have leaked. A deploy that failed and
-    was undone does not count as a rotation.
+
+def earlier_contents(snapshot: Snapshot, replaced_ids: Sequence[str]) -> list[tuple[Payload, bytes]]:
+    """Return the newest version of each of these secrets and configs, and its content before they were replaced.
+
+    The search does not go back beyond a rotation by hand: the content before that may have leaked.
     """
-    for id in replaced_ids:
+    contents: dict[str, tuple[Payload, bytes]] = {}
+    for id in reversed(replaced_ids):
         old = snapshot.secret(id) or snapshot.config(id)
         if old is None:
             continue
         versions = versions_of(snapshot, old)
+        newest, data = contents.setdefault(versions[-1].id, (versions[-1], versions[-1].spec.data))
         successor = next((item for item in versions if version_number(item) == version_number(old) + 1), None)
-        if successor is not None and successor.spec.data == versions[-1].spec.data:
-            yield _rotation(versions[-1], old.spec.data, new_id)
+        if successor is not None and successor.spec.data == data:
+            contents[newest.id] = newest, old.spec.data
+    return list(contents.values())
+
+
+def first_replaced(snapshot: Snapshot, replaced_ids: Sequence[str]) -> dict[str, Payload]:
+    """Return the oldest of these versions of each secret and config, by the id of its newest version."""
+    stored: Iterable[Payload | None] = (snapshot.secret(id) or snapshot.config(id) for id in reversed(replaced_ids))
+    return {versions_of(snapshot, payload)[-1].id: payload for payload in stored if payload is not None}
+
+
+def replaced_ids(steps: Iterable[PayloadStep]) -> tuple[str, ...]:
+    return tuple(step.replaced.id for step in steps if step.replaced is not None)
 
 
 def prune_replaced(snapshot: Snapshot, steps: Sequence[PayloadStep]) -> list[Change]:

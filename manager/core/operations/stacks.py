@@ -1,11 +1,10 @@
-"""Plan the deployment, removal and rollback of a stack (pure).
+"""Plan an edit of a stack, and its removal (pure).
 
-A stack is changed by one plan, and so atomically. Its current and its previous deployment are stored: a rollback
-deploys the previous one, restores services that were removed and removes those that were new. Its networks are created
-and removed in the same plan (stack_networks.py), so no service ever lacks one. stack_history.py keeps the record.
+An edit is one plan, and so atomic. Its networks are created and removed in the same plan (stack_networks.py), so no
+service ever lacks one. manager/core/releases divides a deploy into edits, and keeps the history.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -19,7 +18,7 @@ from pyswarm.common.rules.node_support.platforms import (
 from pyswarm.common.rules.storage.mount_claims import data_mounts
 from pyswarm.common.specs.content_policy import REFUSE_CHANGES, ContentPolicy
 from pyswarm.common.specs.loopback_ports import check_keeps_loopback_ports
-from pyswarm.manager.core.allocator.port_access import closable_ports, with_confirmed_ports
+from pyswarm.manager.core.allocator.port_access import closable_ports
 from pyswarm.manager.core.hooks import Hooks, checked, resource_steps
 from pyswarm.manager.core.operations import renewals
 from pyswarm.manager.core.operations.defaults import with_defaults
@@ -41,20 +40,13 @@ from pyswarm.manager.core.operations.services import (
     with_proxy_network_kept,
 )
 from pyswarm.manager.core.operations.shared_volumes import with_shared_volumes
-from pyswarm.manager.core.operations.stack_history import after_deploy, after_undo, with_retained, with_running_versions
 from pyswarm.manager.core.operations.stack_networks import (
     apply_networks,
     check_no_implicit_detach,
     drop_networks,
     networks_of_stack,
 )
-from pyswarm.manager.core.operations.stack_payloads import (
-    PayloadStep,
-    apply_payloads,
-    outlives_stack,
-    prune_replaced,
-    restore_payloads,
-)
+from pyswarm.manager.core.operations.stack_payloads import PayloadStep, apply_payloads, outlives_stack
 from pyswarm.manager.core.operations.storage_changes import check_storage_changes
 from pyswarm.manager.core.orchestrator.named_volumes import with_named_volumes
 from pyswarm.manager.core.orchestrator.stopping import started
@@ -62,15 +54,16 @@ from pyswarm.manager.core.references.networks import with_networks
 from pyswarm.manager.core.references.payloads import with_references
 from pyswarm.manager.core.references.proxy_network import has_routes_after, prepare_proxy_network
 from pyswarm.manager.core.tasks.removals import record_removals
-from pyswarm.manager.core.tasks.replica_count import desired_replicas, with_current_count
+from pyswarm.manager.core.tasks.replica_count import desired_replicas
 from pyswarm.manager.hidden_names import mask_names
-from pyswarm.manager.store.changes import Change, Create, Delete, NewId, Plan, Update
+from pyswarm.manager.store.changes import Change, Delete, NewId, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
+from pyswarm.proto.errors import AlreadyExists, InvalidArgument, NotFound
 from pyswarm.proto.model.networks import NetworkSpec
-from pyswarm.proto.model.objects import STACK_LABEL, Deployment, Service, Stack
+from pyswarm.proto.model.objects import STACK_LABEL, HandChange, Service
+from pyswarm.proto.model.releases import Release
 from pyswarm.proto.model.spec import ConfigSpec, SecretSpec, ServiceSpec
-from pyswarm.proto.model.states import TaskState, UpdateState
+from pyswarm.proto.model.states import TaskState
 
 
 class StackChange(Struct, frozen=True):
@@ -85,6 +78,7 @@ class StackChange(Struct, frozen=True):
     action: str
     kind: str = "service"
     warnings: tuple[str, ...] = ()
+    has_new_tasks: bool = False
 
 
 class DeployOptions(Struct, frozen=True):
@@ -93,9 +87,27 @@ class DeployOptions(Struct, frozen=True):
     retained_services: frozenset[str] = frozenset()
     recreated_services: frozenset[str] = frozenset()
     restarted_services: frozenset[str] = frozenset()
-    is_undoable: bool = False
-    amends: bool = False
     may_open_loopback_ports: bool = False
+
+
+class StackEdit(Struct, frozen=True, kw_only=True):
+    """What to write. Unlike an undo or a rollback, a deploy starts stopped services and brings deferred defaults."""
+
+    name: str
+    services: Sequence[ServiceSpec] = ()
+    payloads: Sequence[PayloadStep] = ()
+    networks: Sequence[NetworkSpec] = ()
+    removed: Collection[str] = ()
+    removed_networks: Collection[str] = ()
+    recreated: Collection[str] = ()
+    restarted: Collection[str] = ()
+    is_deploy: bool = True
+    hand_changes: Mapping[str, tuple[HandChange, ...]] = {}
+    """Those that the services have afterwards, by name."""
+
+    @property
+    def is_one_off(self) -> bool:
+        return any(spec.task_template.one_off is not None for spec in self.services)
 
 
 _NO_OPTIONS = DeployOptions()
@@ -103,7 +115,7 @@ _NO_OPTIONS = DeployOptions()
 StackDecision = tuple[Plan, tuple[StackChange, ...]]
 
 
-def apply_stack(
+def edit_for_deploy(
     snapshot: Snapshot,
     name: str,
     specs: Sequence[ServiceSpec],
@@ -115,17 +127,14 @@ def apply_stack(
     prune: bool,
     options: DeployOptions = _NO_OPTIONS,
     new_id: NewId,
-    hooks: Sequence[Hooks],
-) -> StackDecision:
-    """Create, update and (with `prune`) remove services so that the stack matches `specs`.
+) -> StackEdit:
+    """Return the edit that makes the stack match `specs`. With `prune`, it removes the other services.
 
     `payloads` are the stack's secrets and configs. They and its `networks` are created atomically with the services.
     With `prune`, networks that the stack no longer names are removed too. `leaves_networks` confirms that a service
     may be detached from all of its networks; without it, such a deploy is rejected.
 
-    A one-off job only adds what it lacks: it is not recorded as a deployment, and changes no secret or config.
-
-    Raises AlreadyExists when a name belongs to a service outside the stack, and whatever creating or updating raises.
+    A one-off job only adds what it lacks: it changes no secret or config. Raises SwarmError.
     """
     if not name:
         raise InvalidArgument("the stack has no name", remedy="Name it: `pyswarm stack deploy -c FILE NAME`.")
@@ -138,93 +147,72 @@ def apply_stack(
             if service is not None and not options.may_open_loopback_ports:
                 check_keeps_loopback_ports(service.spec, spec)
     desired = {service_name.casefold() for service_name in (*(spec.name for spec in specs), *options.retained_services)}
-    members = (s for s in snapshot.found_by(Service, "stack", name) if s.spec.task_template.one_off is None)
-    to_remove = [s for s in members if s.spec.name.casefold() not in desired] if prune else []
+    to_remove = [s for s in snapshot.services_of_stack(name) if s.spec.name.casefold() not in desired] if prune else []
     specs = with_shared_volumes(snapshot, specs, removed=to_remove)
-    if is_one_off := any(spec.task_template.one_off is not None for spec in specs):
+    if any(spec.task_template.one_off is not None for spec in specs):
         _check_one_off(snapshot, specs, prune=prune)
         payloads = [payload for payload in payloads if newest_payload(snapshot, payload) is None]
-    steps = apply_payloads(snapshot, payloads, policy, new_id=new_id)
-    changes, outcome, view = _plan_deploy(
-        snapshot,
-        name,
-        specs,
-        steps,
-        networks,
-        to_remove=to_remove,
+
+    network_names = _names_of(networks)
+    obsolete = [n.spec.name for n in networks_of_stack(snapshot, name) if n.spec.name.casefold() not in network_names]
+    return StackEdit(
+        name=name,
+        services=specs,
+        payloads=apply_payloads(snapshot, payloads, policy, new_id=new_id),
+        networks=networks,
+        removed=[service.spec.name for service in to_remove],
+        removed_networks=obsolete if prune else (),
         recreated=options.recreated_services,
         restarted=options.restarted_services,
-        is_deploy=True,
-        new_id=new_id,
-        hooks=hooks,
     )
-    if is_one_off:
-        return Plan(with_preconditions(snapshot, changes), why=f"job {specs[0].name} was created"), tuple(outcome)
-    if prune:
-        network_names = _names_of(networks)
-        obsolete = [n for n in networks_of_stack(view, name) if n.spec.name.casefold() not in network_names]
+
+
+def plan_edit(snapshot: Snapshot, edit: StackEdit, *, new_id: NewId, hooks: Sequence[Hooks]) -> StackDecision:
+    """Raises AlreadyExists if a name belongs to a service outside the stack, and what creating or updating raises."""
+    name, specs = edit.name, edit.services
+    named = (snapshot.service_by_name(service_name) for service_name in edit.removed)
+    to_remove = [service for service in named if service is not None and service.stack == name]
+
+    changes: list[Change] = []
+    outcome: list[StackChange] = []
+    # Each spec is checked against the result of those before it, so that two of them cannot share a port.
+    view = snapshot
+    for service in to_remove:
+        removed = removed_service(service)
+        changes += removed
+        view = view.with_changes(removed, version=snapshot.version + 1)
+        outcome.append(StackChange(service.id, service.spec.name, "removed"))
+    removals = record_removals(snapshot, _without_reused_data(to_remove, specs))
+    changes += removals
+    view = view.with_changes(removals, version=snapshot.version + 1)
+    for payload_step in edit.payloads:
+        changes += payload_step.changes
+        view = view.with_changes(payload_step.changes, version=snapshot.version + 1)
+        kind = kind_of_payload(payload_step.payload.spec)
+        outcome.append(StackChange(payload_step.payload.id, base_name(payload_step.payload), payload_step.action, kind))
+    steps = apply_networks(view, name, edit.networks, new_id=new_id)
+    _add_network_steps(steps, changes, outcome)
+    view = view.with_changes([change for s in steps for change in s.changes], version=snapshot.version + 1)
+    view, proxy_network = prepare_proxy_network(view, specs)
+    changes += proxy_network
+    keeps_proxy = has_routes_after(view, specs)
+    # Services are scheduled in the order of their ids. Sorted ids give a deploy the same order as its plan.
+    new_service_id = iter(sorted(new_id() for spec in specs if view.service_by_name(spec.name) is None)).__next__
+    for requested in _port_releasers_first(snapshot, specs):
+        step, stack_change = _service_step(view, edit, requested, new_service_id, keeps_proxy=keeps_proxy)
+        changes += step
+        outcome.append(stack_change)
+        view = view.with_changes(step, version=snapshot.version + 1)
+    # Checked as a whole, so that routes and ports can move between the services of one deploy.
+    changes = list(checked(hooks, snapshot, changes))
+    for resource in resource_steps(hooks, snapshot, changes):
+        changes.append(resource.change)
+        outcome.append(StackChange(resource.id, resource.name, resource.action, resource.kind))
+
+    if removed_networks := set(edit.removed_networks):
+        obsolete = [network for network in networks_of_stack(view, name) if network.spec.name in removed_networks]
         _add_network_steps(drop_networks(view, obsolete), changes, outcome)
-    stack = snapshot.stack(name)
-    deployment = Deployment(tuple(specs), tuple(networks), _replaced_ids(steps))
-    record = after_deploy(
-        stack,
-        name,
-        with_retained(stack, deployment, options.retained_services),
-        is_undoable=options.is_undoable,
-        amends=options.amends,
-    )
-    if options.is_undoable:
-        record = with_running_versions(snapshot, record)
-    changes += _record_and_prune(view, record, steps)
-    return Plan(with_preconditions(snapshot, changes), why=f"stack {name} was deployed"), tuple(outcome)
-
-
-def rollback_stack(
-    snapshot: Snapshot, name: str, *, undo: bool = False, new_id: NewId, hooks: Sequence[Hooks]
-) -> StackDecision:
-    """Roll the stack back to before its last deploy. A second rollback undoes the first.
-
-    With `undo`, an undoable deploy is forgotten instead, and a second rollback goes further back. Its passwords and
-    allow lists stay.
-
-    Raises NotFound for an unknown stack, and FailedPrecondition if there is no previous deploy.
-    """
-    stack = snapshot.stack(name)
-    if stack is None:
-        raise NotFound(f"no such stack: {name}", remedy="`pyswarm stack ls` lists them.")
-    if stack.deploys < 2:
-        raise FailedPrecondition(
-            f"stack {name} was deployed only once: there is no earlier version to roll back to",
-            remedy="To change the stack, correct its file and deploy it again.",
-        )
-    previous_names = {spec.name.casefold() for spec in stack.previous}
-    added_names = {spec.name.casefold() for spec in stack.services} - previous_names
-    to_remove = [s for s in snapshot.found_by(Service, "stack", name) if s.spec.name.casefold() in added_names]
-    specs = [_restored(snapshot, spec, undo=undo) for spec in stack.previous]
-    for each in hooks if undo else ():
-        specs = list(each.revert_stack(snapshot, name, specs)) if each.revert_stack else specs
-    steps = list(restore_payloads(snapshot, stack.replaced_payloads, new_id=new_id))
-    changes, outcome, view = _plan_deploy(
-        snapshot, name, specs, steps, stack.previous_networks, to_remove=to_remove, new_id=new_id, hooks=hooks
-    )
-    added = _names_of(stack.networks) - _names_of(stack.previous_networks)
-    obsolete = [n for n in networks_of_stack(view, name) if n.spec.name.casefold() in added]
-    _add_network_steps(drop_networks(view, obsolete), changes, outcome)
-    if undo and stack.earlier is not None:
-        changes.append(Update(after_undo(stack)))  # old versions stay: `restore_payloads` compares their content
-    else:
-        deployment = Deployment(stack.previous, stack.previous_networks, _replaced_ids(steps))
-        changes += _record_and_prune(view, after_deploy(stack, name, deployment), steps)
-    return Plan(with_preconditions(snapshot, changes), why=f"stack {name} was rolled back"), tuple(outcome)
-
-
-def _restored(snapshot: Snapshot, spec: ServiceSpec, *, undo: bool) -> ServiceSpec:
-    """Undoing an update that has not completed restores what ran, since the scope's rules may be why it failed."""
-    if (service := snapshot.service_by_name(spec.name)) is not None:
-        spec = with_confirmed_ports(service, with_current_count(snapshot, service, spec), is_undo=undo)
-        if undo and service.update_status.state is not UpdateState.COMPLETED:
-            return spec
-    return with_defaults(snapshot, spec, is_rollback=True)
+    return Plan(with_preconditions(snapshot, changes), why=f"stack {name} was changed"), tuple(outcome)
 
 
 def remove_stack(snapshot: Snapshot, name: str) -> StackDecision:
@@ -251,6 +239,7 @@ def remove_stack(snapshot: Snapshot, name: str) -> StackDecision:
     _add_network_steps(drop_networks(after, networks), changes, outcome)
     if stack is not None:
         changes.append(Delete("stack", stack.id, stack.version))
+        changes += (Delete("release", id) for id in sorted(snapshot.ids_by(Release, "stack", name)))
     return Plan(tuple(changes), why=f"stack {name} was removed"), tuple(outcome)
 
 
@@ -282,71 +271,6 @@ def _with_stable_platforms(snapshot: Snapshot, spec: ServiceSpec) -> ServiceSpec
     nodes = (snapshot.node(task.node_id) for task in tasks if task.is_live and task.state is TaskState.RUNNING)
     is_emulated = any(node is not None and node.description.platform in affected for node in nodes)
     return spec if affected and not is_emulated else with_platforms(spec, ())
-
-
-def _plan_deploy(
-    snapshot: Snapshot,
-    name: str,
-    specs: Sequence[ServiceSpec],
-    payloads: Sequence[PayloadStep],
-    networks: Sequence[NetworkSpec],
-    *,
-    to_remove: Collection[Service],
-    recreated: Collection[str] = (),
-    restarted: Collection[str] = (),
-    is_deploy: bool = False,
-    new_id: NewId,
-    hooks: Sequence[Hooks],
-) -> tuple[list[Change], list[StackChange], Snapshot]:
-    """Return the changes, the outcome to show to the user, and the resulting snapshot.
-
-    Unlike a rollback, a deploy starts the stopped services among `specs`, and brings them their deferred defaults.
-    """
-    changes: list[Change] = []
-    outcome: list[StackChange] = []
-    # Each spec is checked against the result of those before it, so that two of them cannot share a port.
-    view = snapshot
-    for service in to_remove:
-        removed = removed_service(service)
-        changes += removed
-        view = view.with_changes(removed, version=snapshot.version + 1)
-        outcome.append(StackChange(service.id, service.spec.name, "removed"))
-    removals = record_removals(snapshot, _without_reused_data(to_remove, specs))
-    changes += removals
-    view = view.with_changes(removals, version=snapshot.version + 1)
-    for payload_step in payloads:
-        changes += payload_step.changes
-        view = view.with_changes(payload_step.changes, version=snapshot.version + 1)
-        kind = kind_of_payload(payload_step.payload.spec)
-        outcome.append(StackChange(payload_step.payload.id, base_name(payload_step.payload), payload_step.action, kind))
-    steps = apply_networks(view, name, networks, new_id=new_id)
-    _add_network_steps(steps, changes, outcome)
-    view = view.with_changes([change for s in steps for change in s.changes], version=snapshot.version + 1)
-    view, proxy_network = prepare_proxy_network(view, specs)
-    changes += proxy_network
-    keeps_proxy = has_routes_after(view, specs)
-    # Services are scheduled in the order of their ids. Sorted ids give a deploy the same order as its plan.
-    new_service_id = iter(sorted(new_id() for spec in specs if view.service_by_name(spec.name) is None)).__next__
-    for requested in _port_releasers_first(snapshot, specs):
-        step, stack_change = _service_step(
-            view,
-            name,
-            requested,
-            new_service_id,
-            keeps_proxy=keeps_proxy,
-            recreates=requested.name in recreated,
-            restarts=requested.name in restarted,
-            is_deploy=is_deploy,
-        )
-        changes += step
-        outcome.append(stack_change)
-        view = view.with_changes(step, version=snapshot.version + 1)
-    # Checked as a whole, so that routes and ports can move between the services of one deploy.
-    changes = list(checked(hooks, snapshot, changes))
-    for resource in resource_steps(hooks, snapshot, changes):
-        changes.append(resource.change)
-        outcome.append(StackChange(resource.id, resource.name, resource.action, resource.kind))
-    return changes, outcome, view
 
 
 def _without_reused_data(removed: Collection[Service], specs: Sequence[ServiceSpec]) -> list[Service]:
@@ -387,16 +311,9 @@ def _names_of(networks: Sequence[NetworkSpec]) -> set[str]:
 
 
 def _service_step(
-    view: Snapshot,
-    name: str,
-    requested: ServiceSpec,
-    new_id: NewId,
-    *,
-    keeps_proxy: bool,
-    recreates: bool,
-    restarts: bool,
-    is_deploy: bool,
+    view: Snapshot, edit: StackEdit, requested: ServiceSpec, new_id: NewId, *, keeps_proxy: bool
 ) -> tuple[tuple[Change, ...], StackChange]:
+    name = edit.name
     if requested.labels.get(STACK_LABEL) != name:
         raise InvalidArgument(f"service {requested.name} does not carry the label of stack {name}, {STACK_LABEL}")
     spec = with_named_volumes(view, with_networks(view, with_references(view, requested)))
@@ -411,20 +328,25 @@ def _service_step(
             remedy="Choose another name for the service or the stack.",
         )
     spec = renewals.with_counters_of(spec, existing.spec)
-    if recreates or restarts:
-        spec = renewals.recreated(spec) if recreates else renewals.restarted(spec)
+    if spec.name in edit.recreated:
+        spec = renewals.recreated(spec)
+    elif spec.name in edit.restarted:
+        spec = renewals.restarted(spec)
     if keeps_proxy:
         spec = with_proxy_network_kept(existing, spec)
-    closes_ports = is_deploy and bool(closable_ports(view, existing))
-    if is_deploy and (existing.is_stopped or existing.deferred_defaults):
+
+    stored, existing = existing, replace(existing, hand_changes=edit.hand_changes.get(spec.name, ()))
+    closes_ports = edit.is_deploy and bool(closable_ports(view, existing))
+    if edit.is_deploy and (existing.is_stopped or existing.deferred_defaults):
         existing = replace(started(existing), deferred_defaults=())
         if existing.spec == spec and not closes_ports:
             return (Update(existing),), StackChange(existing.id, spec.name, "updated")
     if existing.spec == spec and not closes_ports:
-        return (), StackChange(existing.id, spec.name, "unchanged")
+        return () if existing == stored else (Update(existing),), StackChange(existing.id, spec.name, "unchanged")
     check_immutable_fields(existing, spec)
-    outcome = StackChange(existing.id, spec.name, "updated", warnings=_scaling_warnings(view, existing, spec))
-    return changed_service(view, existing, spec, rollback=False, is_deploy=is_deploy), outcome
+    warnings, has_new_tasks = _scaling_warnings(view, existing, spec), spec.task_template != existing.spec.task_template
+    outcome = StackChange(existing.id, spec.name, "updated", warnings=warnings, has_new_tasks=has_new_tasks)
+    return changed_service(view, existing, spec, rollback=False, is_deploy=edit.is_deploy), outcome
 
 
 def _scaling_warnings(snapshot: Snapshot, service: Service, spec: ServiceSpec) -> tuple[str, ...]:
@@ -438,16 +360,3 @@ def _scaling_warnings(snapshot: Snapshot, service: Service, spec: ServiceSpec) -
         f"service {spec.name} is no longer autoscaled, and goes from {current} replicas to {desired}. "
         f"To keep them, set deploy.replicas to {current}.",
     )
-
-
-def _replaced_ids(steps: Sequence[PayloadStep]) -> tuple[str, ...]:
-    return tuple(step.replaced.id for step in steps if step.replaced is not None)
-
-
-def _record_and_prune(view: Snapshot, record: Stack, steps: Sequence[PayloadStep]) -> list[Change]:
-    """Store the stack's record, and remove the old versions of secrets and configs that it makes unnecessary."""
-    stored = view.stack(record.id)
-    changes: list[Change] = [Create(record)] if stored is None else [] if record == stored else [Update(record)]
-    if not _replaced_ids(steps):
-        return changes
-    return [*changes, *prune_replaced(view.with_changes(changes, version=view.version), steps)]

@@ -9,12 +9,13 @@ leader/dirty.py wakes a group whenever one of its services changes.
 """
 
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import cached_property
 from typing import NamedTuple
 
 from pyswarm.common.rules.tasks.health import assess
 from pyswarm.common.rules.tasks.served_ports import PORT_WAIT_SECONDS
+from pyswarm.common.rules.tasks.servers import has_served
 from pyswarm.common.rules.tasks.slot_health import PENDING_SECONDS, STARTING_SECONDS, SlotHealth, is_ready, stable_at
 from pyswarm.common.rules.tasks.task_waits import current_update_config
 from pyswarm.manager.core.health.assessor import LostNodes
@@ -182,7 +183,8 @@ class MemberGate:
     @cached_property
     def _unsettled(self) -> list[Member]:
         """Those that are down come first, because the user has to act on them."""
-        members = (member for service in self.group for member in _members_of(self._snapshot, service, self._now))
+        services = (service for service in self.group if not _is_setup_step(self._snapshot, service, self.group))
+        members = (member for service in services for member in _members_of(self._snapshot, service, self._now))
         unsettled = [member for member in members if not member.is_up or self._now < member.recheck_at]
         return sorted(unsettled, key=lambda member: not member.is_down)
 
@@ -197,6 +199,16 @@ class MemberGate:
             if is_updating and any(task.is_live and is_outdated(task) for task in current_tasks(self._snapshot, other)):
                 return other
         return None
+
+
+def _is_setup_step(snapshot: Snapshot, service: Service, group: Sequence[Service]) -> bool:
+    """Whether a service only shares the members' image: it waits for all of them, and has never served.
+
+    It cannot start while one of them is down, so they must not wait for it.
+    """
+    others = {member.spec.name for member in group} - {service.spec.name}
+    awaits_all = len(others) > 1 and others <= {dependency.service for dependency in service.spec.depends_on}
+    return awaits_all and not service.spec.member_group and not any(map(has_served, current_tasks(snapshot, service)))
 
 
 def _members_of(snapshot: Snapshot, service: Service, now: float) -> Iterator[Member]:

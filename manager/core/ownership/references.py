@@ -3,7 +3,7 @@
 tests/manager/core/ownership/test_references.py walks the stored types, and fails for a reference that is not read here.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from enum import IntEnum
 from typing import Final, Literal, NamedTuple
 
@@ -12,8 +12,10 @@ from msgspec.structs import replace
 from pyswarm.manager.core.orchestrator.updates.in_place import effective_template
 from pyswarm.manager.core.ownership.volume_names import VolumeUse, volumes_used
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.object_union import Object
-from pyswarm.proto.model.objects import STACK_LABEL, Attachment, Network, Revision, Service, Stack
+from pyswarm.proto.model.objects import STACK_LABEL, Attachment, Network, Revision, Service
+from pyswarm.proto.model.releases import Release, Stack
 from pyswarm.proto.model.routes import HostCertificate, Proxy
 from pyswarm.proto.model.spec import (
     EndpointSpec,
@@ -56,10 +58,10 @@ class Reference(NamedTuple):
 
 
 HOLDERS: Final[dict[Referent, tuple[type[Object], ...]]] = {
-    "secret": (Service, BackupTarget, Proxy, HostCertificate, Stack, Revision),
-    "config": (Service, Stack, Revision),
-    "volume": (Service, VolumeOperation, Stack, Revision),
-    "network": (Network, Service, Attachment, Stack, Revision),
+    "secret": (Service, BackupTarget, Proxy, HostCertificate, Stack, Release, Revision),
+    "config": (Service, Stack, Release, Revision),
+    "volume": (Service, VolumeOperation, Stack, Release, Revision),
+    "network": (Network, Service, Attachment, Stack, Release, Revision),
 }
 """The stored types that can refer to each kind. Revisions come last, since their need depends on their tasks."""
 
@@ -71,11 +73,14 @@ def references_in(snapshot: Snapshot, holder: Object, kind: Referent) -> Iterato
     current, rollback = Dependent(holder, Need.NOW), Dependent(holder, Need.ROLLBACK)
     match holder, kind:
         case Stack() as stack, "secret" | "config":
-            earlier_ids = stack.earlier.replaced_payloads if stack.earlier else ()
-            yield from (Reference(rollback, id) for id in (*stack.replaced_payloads, *earlier_ids))
+            replaced = [each.replaced_payloads for each in stack.history]
+            replaced += (each.replaced_payloads for each in stack.deployments)
+            yield from (Reference(rollback, id) for ids in replaced for id in ids)
         case Stack() as stack, "network":
-            for spec in (*stack.networks, *stack.previous_networks, *(stack.earlier.networks if stack.earlier else ())):
-                yield from (Reference(rollback, name=name) for name in (spec.name, spec.config_from) if name)
+            yield from _network_references(rollback, stack.baseline.removed_networks if stack.baseline else ())
+            yield from _network_references(rollback, (spec for each in stack.deployments for spec in each.networks))
+        case Release() as release, "network":
+            yield from _network_references(rollback, release.networks)
         case BackupTarget() as target, "secret" if target.credentials_secret:
             yield Reference(current, name=target.credentials_secret)
         case Proxy() as proxy, "secret" if proxy.spec.dns_secret:
@@ -114,8 +119,9 @@ def _specs_in(snapshot: Snapshot, holder: Object) -> Iterator[Dependent]:
             if holder.previous_spec is not None:
                 yield Dependent(holder, Need.ROLLBACK, holder.previous_spec)
         case Stack():
-            # The next deploy makes the current specs the previous ones.
-            yield from (Dependent(holder, Need.ROLLBACK, spec) for spec in (*holder.services, *holder.rollback_specs))
+            yield from (Dependent(holder, Need.ROLLBACK, spec) for spec in holder.former_specs)
+        case Release():
+            yield from (Dependent(holder, Need.ROLLBACK, spec) for spec in holder.services)
         case Revision():
             yield Dependent(holder, Need.TASK, spec_of_revision(snapshot, holder))
 
@@ -134,3 +140,7 @@ def _spec_references(dependent: Dependent, kind: Referent) -> Iterator[Reference
             yield from (Reference(dependent, name=use.name, use=use) for use in volumes_used(spec))
         case "network":
             yield from (Reference(dependent, ref.network_id, ref.network_name) for ref in template.networks)
+
+
+def _network_references(dependent: Dependent, specs: Iterable[NetworkSpec]) -> Iterator[Reference]:
+    return (Reference(dependent, name=name) for spec in specs for name in (spec.name, spec.config_from) if name)

@@ -42,6 +42,7 @@ from pyswarm.manager.features.alerts.standby_checks import StandbyChecks
 from pyswarm.manager.features.metrics.figures import fill_cluster_metrics
 from pyswarm.manager.features.metrics.servicer import ca_metrics
 from pyswarm.manager.features.reboots.alerts import reboot_alerts
+from pyswarm.manager.features.releases.alerts import release_alerts
 from pyswarm.manager.features.routes.proxy_reports import ask_proxies
 from pyswarm.manager.features.usage.collector import REUSE_SECONDS_PER_TASK
 from pyswarm.manager.features.usage.disk_quotas import disk_quota_alerts
@@ -71,6 +72,7 @@ _METRIC_RULES: Final = (
 
 SNAPSHOT_RULES: Final[tuple[tuple[str, tuple[str, ...], Callable[[Snapshot, float], Findings]], ...]] = (
     ("the reboots", _rules("Reboot"), reboot_alerts),
+    ("the releases", _rules("Release"), release_alerts),
     ("the scheduled jobs", _rules("CronRunOverdue"), overdue_run_alerts),
     ("the floating address", _rules("FloatingAddress"), floating_address_alerts),
     ("the quotas", _rules("Quota"), disk_quota_alerts),

@@ -3,6 +3,7 @@
 from typing import Final
 
 from pyswarm.manager.migrations.format_8.plain_paths import record_plain_paths
+from pyswarm.manager.migrations.format_8.releases import store_histories, store_releases
 from pyswarm.manager.migrations.format_8.restart_counters import separate_restarts
 from pyswarm.manager.migrations.format_8.services import defer_defaults, store_keeps
 
@@ -11,4 +12,6 @@ STEPS: Final = (
     separate_restarts,
     defer_defaults,
     record_plain_paths,
+    store_releases,
+    store_histories,
 )

@@ -60,7 +60,7 @@ def test_why_explains_a_task_a_service_and_a_node(pyswarm: Any, manager: LiveMan
     assert output["groups"][0]["nodes"] == ["n1", "n2"]
     assert "no task, service or node is called missing" in pyswarm.fails("why", "missing")
     pyswarm.ok("service", "create", "-d", "--name", "shop_web", "--label", f"{STACK_LABEL}=shop", "r/web:1")
-    assert "It is a stack: `pyswarm stack ps shop`" in pyswarm.fails("why", "shop")
+    assert "Stack shop: it has no release" in pyswarm.ok("why", "shop")
 
 
 def test_why_without_a_quorum_says_that_writes_may_wait(pyswarm: Any, monkeypatch: pytest.MonkeyPatch):

@@ -10,9 +10,9 @@ from lib.specs.builders import a_node, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.cli.api import connect
-from pyswarm.cli.progress import deadline
 from pyswarm.cli.progress.follow import follow
 from pyswarm.cli.progress.reporter import Reporter
+from pyswarm.common.rules.convergence import deadline
 from pyswarm.common.rules.convergence.model import Goal
 from pyswarm.common.rules.tasks.task_waits import blocked_reason
 from pyswarm.proto.errors import FailedPrecondition

@@ -8,7 +8,6 @@ from lib.specs.builders import a_node, a_service, a_service_spec, a_task
 from msgspec.structs import replace
 
 from pyswarm.cli.progress.bars import bars, change_lines
-from pyswarm.cli.progress.convergence import exit_counts
 from pyswarm.cli.progress.follow import observations_of
 from pyswarm.cli.records import ServiceRow, TaskList
 from pyswarm.common.rules.convergence.model import (
@@ -20,7 +19,7 @@ from pyswarm.common.rules.convergence.model import (
     Timers,
     Verdict,
 )
-from pyswarm.common.rules.convergence.verdict import UNPLACED_SECONDS_MAX, evaluate
+from pyswarm.common.rules.convergence.verdict import UNPLACED_SECONDS_MAX, evaluate, exit_counts
 from pyswarm.common.rules.convergence.watch import Watch
 from pyswarm.proto.model.objects import ContainerStatus, Hold, JobStatus, Prefetch, Service, Task, UpdateStatus
 from pyswarm.proto.model.reasons import ReasonCode

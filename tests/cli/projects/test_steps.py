@@ -1,11 +1,11 @@
-"""When `up` runs a one-time step again, and in which order it deploys the services around one."""
+"""When `up` runs a one-time step again."""
 
 import pytest
 from lib.specs.builders import a_revision, a_service, a_service_spec, a_task
 from msgspec.structs import replace
 
-from pyswarm.cli.projects.steps import outdated_steps, stages_of
-from pyswarm.cli.records import StackDeploy, TaskList
+from pyswarm.cli.projects.steps import outdated_steps
+from pyswarm.cli.records import TaskList
 from pyswarm.proto.model.spec import ContainerSpec, Dependency, Mount
 from pyswarm.proto.model.states import MountType, StartCondition, TaskState
 
@@ -66,42 +66,6 @@ def test_a_step_runs_again_after_an_earlier_command_has_created_its_dependency()
 
 def test_a_failed_update_that_has_left_the_old_task_running_does_not_make_a_step_run_again():
     assert reason(database(), {1: database(), 50: database("new")}, rejected={50}) is None
-
-
-def stages(changed, *, unfinished=(), existing=ALL, recreated=(), pulling=()):
-    deploy = StackDeploy("shop", [database(), *OTHERS], recreated_services=frozenset(recreated))
-    return stages_of(
-        deploy, steps={"migrate"}, changed=changed, unfinished=unfinished, existing=existing, pulling=pulling
-    )
-
-
-@pytest.mark.parametrize(
-    ("changed", "others", "held_back"),
-    [
-        pytest.param(ALL, {"existing": ()}, [], id="the managers order a first deploy"),
-        pytest.param({"db", "web"}, {}, [], id="no step runs"),
-        pytest.param(
-            {"db", "web"}, {"pulling": {"db"}}, [{"pool", "migrate", "web", "proxy"}], id="a dependency downloads"
-        ),
-        pytest.param({"db", "web"}, {"pulling": {"web"}}, [], id="a dependent downloads"),
-        pytest.param(ALL, {"existing": (), "pulling": ALL}, [], id="a first deploy downloads all at once"),
-        pytest.param({"migrate"}, {}, [], id="nothing that waits is changed"),
-        pytest.param({"migrate", "proxy"}, {}, [{"web", "proxy"}], id="dependents"),
-        pytest.param({"web"}, {"unfinished": {"migrate"}}, [{"web", "proxy"}], id="the step still runs"),
-        pytest.param({"migrate", "web"}, {"existing": ALL - {"web"}}, [{"web", "proxy"}], id="a new dependent"),
-        pytest.param({"db", "migrate"}, {}, [{"migrate", "web", "proxy"}], id="dependencies"),
-        pytest.param({"db", "migrate", "web"}, {}, [{"migrate", "web", "proxy"}, {"web", "proxy"}], id="both"),
-    ],
-)
-def test_a_step_runs_between_its_dependencies_and_its_dependents(changed, others, held_back):
-    result = stages(changed, **others)
-    assert [stage.retained_services for stage in result] == [*held_back, set()]
-    assert [ALL - {spec.name for spec in stage.services} for stage in result] == [*held_back, set()]
-
-
-def test_each_service_is_restarted_in_one_stage_only():
-    names = ["db", "migrate", "web"]
-    assert [stage.recreated_services for stage in stages(names, recreated=names)] == [{name} for name in names]
 
 
 @pytest.mark.parametrize(("updated_at", "expected"), [(200, {"migrate": "db has other data"}), (50, {})])

@@ -1,36 +1,32 @@
 """What `up` decides without I/O: which services, in which order, whose data, when to undo, and what it shows."""
 
-from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
 import click
 import pytest
-from lib.specs.builders import a_revision, a_service, a_service_spec, a_task
+from lib.specs.builders import a_service, a_service_spec, a_task
 from msgspec.structs import replace
 
 from pyswarm.cli.client.storage.stack_volumes import StackVolume
-from pyswarm.cli.commands.projects import conflicts, seeds
-from pyswarm.cli.commands.projects.seeds import filled_volumes, without_seeds_of
+from pyswarm.cli.commands.projects import conflicts
 from pyswarm.cli.projects.mounts import MountKind, MountRow
 from pyswarm.cli.projects.selection import named_services
 from pyswarm.cli.projects.summary import ServiceSummary, Summary, summarize_mounts, summarize_services
 from pyswarm.cli.projects.summary_output import summary_text
 from pyswarm.cli.projects.volumes.takeover import MACHINE_LABEL, check_takeover, with_machine_constraint
-from pyswarm.cli.records import StackDeploy, TaskList
+from pyswarm.cli.records import TaskList
 from pyswarm.cli.view.services.project_addresses import endpoints_of
 from pyswarm.common.rules.convergence.model import Observation
-from pyswarm.common.rules.convergence.service_state import repair_round, should_undo, state_of
+from pyswarm.common.rules.convergence.service_state import repair_round, state_of
 from pyswarm.common.specs.start_dependencies import with_dependencies
 from pyswarm.proto.errors import FailedPrecondition, NotFound
-from pyswarm.proto.model.objects import PROJECT_LABEL, TaskStatus, UpdateStatus
+from pyswarm.proto.model.objects import PROJECT_LABEL, UpdateStatus
 from pyswarm.proto.model.spec import (
     ContainerSpec,
     Dependency,
-    GlobalMode,
     Mount,
     PortConfig,
     RestartPolicy,
-    ServiceMode,
     VolumeSpec,
     map_mounts,
 )
@@ -56,23 +52,6 @@ def test_a_named_service_brings_its_dependencies():
 def database(volume, *, project=None, image="registry.lab/postgres:16", seed=""):
     container = ContainerSpec(image, mounts=(Mount(MountType.VOLUME, volume, "/data", seed_image=seed),))
     return a_service_spec("shop_db", labels={PROJECT_LABEL: project} if project else {}, container=container)
-
-
-def test_a_seed_is_dropped_only_after_a_task_has_run_with_its_volume():
-    spec = database("shop_data", seed="shop_seed:latest")
-    service = replace(a_service("shop_db"), spec=spec)
-    revision = a_revision(service)
-
-    def filled(*, running_at, others=()):
-        task = replace(a_task(service), status=TaskStatus(running_at=running_at))
-        tasks = TaskList((task,), {task.revision_id: revision}, {}, {})
-        return filled_volumes({"shop_data"}, [spec, *others], tasks, selected={"shop_db"})
-
-    assert filled(running_at=1.0) == {"shop_data"}
-    assert filled(running_at=0.0) == set()
-    assert filled(running_at=1.0, others=[replace(spec, name="shop_backup")]) == set()
-    assert without_seeds_of(spec, {"shop_data"}) == database("shop_data")
-    assert without_seeds_of(spec, {"shop_other"}) == spec
 
 
 @pytest.mark.parametrize(
@@ -126,36 +105,6 @@ def test_a_failed_step_has_stopped_and_a_completed_one_is_settled():
     failed, completed = state(TaskState.FAILED, restart=once), state(TaskState.COMPLETE, restart=once)
     assert (failed.has_given_up, failed.is_settled) == (True, False)
     assert (completed.has_given_up, completed.is_settled, completed.has_completed) == (False, True, True)
-
-
-@pytest.mark.parametrize(
-    ("before", "is_changed", "is_recorded", "undoes"),
-    [
-        pytest.param(state(TaskState.RUNNING), True, True, True, id="it worked"),
-        pytest.param(None, True, True, True, id="it is new"),
-        pytest.param(state(TaskState.FAILED), True, True, False, id="it was already broken"),
-        pytest.param(state(TaskState.RUNNING), True, False, False, id="it was only reset to the same deployment"),
-        pytest.param(state(TaskState.FAILED, UpdateState.PAUSED), False, False, True, id="up was interrupted"),
-        pytest.param(
-            state(TaskState.RUNNING, UpdateState.ROLLBACK_COMPLETED), True, False, True, id="only it was rolled back"
-        ),
-        pytest.param(
-            state(TaskState.FAILED, UpdateState.PAUSED, previous_image=""), False, False, False, id="a restart failed"
-        ),
-    ],
-)
-def test_a_failure_is_undone_only_if_the_last_deployment_caused_it(before, is_changed, is_recorded, undoes):
-    assert should_undo(before, is_changed=is_changed, is_recorded=is_recorded, has_new_tasks=is_changed) is undoes
-
-
-@pytest.mark.parametrize("has_new_tasks", [False, True])
-def test_a_crash_soon_after_a_completed_update_is_undone_only_with_a_further_change(has_new_tasks):
-    previous = a_service_spec("web", image="registry.lab/web:0")
-    completed = UpdateStatus(UpdateState.COMPLETED, completed_at=1e9)
-    service = replace(a_service("web"), update_status=completed, previous_spec=previous)
-    task = a_task(state=TaskState.FAILED, desired=TaskState.SHUTDOWN)
-    before = state_of(Observation(service, 1, (task,), assessed_at=1e9))
-    assert should_undo(before, is_changed=True, is_recorded=True, has_new_tasks=has_new_tasks) is has_new_tasks
 
 
 def test_a_service_that_serves_after_a_failed_recreation_needs_no_wait():
@@ -234,36 +183,6 @@ def test_addresses_use_the_users_host_and_never_promise_a_loopback_port():
 def test_a_private_port_is_not_promised_at_a_public_address(host: str, url: str):
     service = a_service("db", ports=(PortConfig(target_port=5432, published_port=15432, is_private=True),))
     assert [endpoint.url for endpoint in endpoints_of([service], TaskList((), {}, {}, {}), host)] == [url]
-
-
-@pytest.mark.parametrize(
-    ("changes", "is_dropped"),
-    [
-        ({}, True),
-        ({"seed": ""}, False),
-        ({"data_volumes": ()}, False),
-        ({"has_revision": False}, False),
-        ({"is_global": True}, False),
-        ({"action": "updated"}, False),
-    ],
-)
-async def test_a_seed_image_is_removed_only_when_nothing_needs_it(monkeypatch, changes, is_dropped):
-    spec = database("shop_data", seed=changes.get("seed", "shop_seed:latest"))
-    if changes.get("is_global"):
-        spec = replace(spec, mode=ServiceMode(global_mode=GlobalMode()))
-    service = a_service("shop_db", spec=spec)
-    task = replace(a_task(service=service), status=TaskStatus(running_at=1.0))
-    client, remove_image = AsyncMock(), AsyncMock()
-    client.services.return_value = [SimpleNamespace(spec=spec)]
-    revisions = {task.revision_id: a_revision(service)} if changes.get("has_revision", True) else {}
-    client.tasks.return_value = TaskList((task,), revisions, {}, {})
-    client.plan_deploy.return_value.services = [Mock(change=Mock(action=changes.get("action", "unchanged")))]
-    monkeypatch.setattr(seeds, "_remove_image", remove_image)
-
-    await seeds.drop_used_seeds(client, StackDeploy("shop", [spec]), changes.get("data_volumes", {"shop_data"}))
-
-    assert (client.deploy_stack.called, remove_image.called) == (is_dropped, is_dropped)
-    assert client.services.called == changes.keys().isdisjoint({"seed", "data_volumes"})
 
 
 def conflict(name, winner=FolderConflict.UNDECIDED, volume="shop_site"):

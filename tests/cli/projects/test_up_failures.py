@@ -12,7 +12,7 @@ from lib.specs.builders import a_node, with_overlay
 from msgspec.structs import replace
 
 from pyswarm.cli.client.storage import stack_volumes
-from pyswarm.cli.commands.projects import conversion, rollout
+from pyswarm.cli.commands.projects import conversion, submission, up
 from pyswarm.cli.projects import images
 from pyswarm.common.rules.node_support.agent_features import TASK_FEATURES
 from pyswarm.common.rules.storage.mount_claims import EXCLUSIVE_MOUNTS
@@ -25,6 +25,8 @@ from pyswarm.proto.v1 import layers_pb2, runtime_pb2
 from pyswarm.proto.v1 import node_storage_pb2 as pb
 
 pytestmark = pytest.mark.long
+
+QUICK = "deploy: {update_config: {monitor: 100ms}, rollback_config: {monitor: 100ms}}"
 
 
 class Storage:
@@ -50,6 +52,10 @@ class Storage:
     async def GetImageVolumes(self, _request: Any, **_options: Any) -> pb.GetImageVolumesResponse:
         return pb.GetImageVolumesResponse(volumes={})
 
+    async def query_node(self, _node_id: str, query: bytes) -> bytes:
+        request = pb.QueryFolderRequest(query=pb.NodeStorageQuery.FromString(query).folder)
+        return pb.NodeStorageAnswer(folder=await self.QueryFolder(request)).SerializeToString()
+
     async def QueryFolder(self, request: pb.QueryFolderRequest, **_options: Any) -> runtime_pb2.FolderStatus:
         status = runtime_pb2.FolderStatus(is_mergeable=True, keeps_all=True, images=self.merged)
         if request.query.forgets_order:
@@ -62,7 +68,7 @@ def storage(monkeypatch: pytest.MonkeyPatch) -> Storage:
     storage = Storage()
     monkeypatch.setattr(stack_volumes, "_stub", lambda _client: storage)
     monkeypatch.setattr(images, "list_cluster_images", AsyncMock(return_value=storage.images))
-    monkeypatch.setattr(rollout, "build_images", storage.build_images)
+    monkeypatch.setattr(submission, "build_images", storage.build_images)
     return storage
 
 
@@ -75,6 +81,7 @@ def manager(pyswarm: Any, storage: Storage, tmp_path: Path, monkeypatch: pytest.
     node = with_overlay(a_node("n1"))
     description = replace(node.description, features=(*TASK_FEATURES, EXCLUSIVE_MOUNTS), allowance=Allowance())
     with live_manager(pyswarm.paths.manager_socket) as live:
+        live.query_node = storage.query_node
         live.add(replace(node, description=description))
         yield live
 
@@ -82,22 +89,21 @@ def manager(pyswarm: Any, storage: Storage, tmp_path: Path, monkeypatch: pytest.
 def write_project(*, db: int, web: int, web_volumes: str = "[]") -> None:
     Path("compose.yaml").write_text(f"""\
 services:
-  db: {{image: "localhost/db@sha256:{db:064}"}}
-  web: {{image: "localhost/web@sha256:{web:064}", depends_on: [db], volumes: {web_volumes}}}
+  db: {{image: "localhost/db@sha256:{db:064}", {QUICK}}}
+  web: {{image: "localhost/web@sha256:{web:064}", depends_on: [db], volumes: {web_volumes}, {QUICK}}}
 """)
 
 
 @pytest.mark.parametrize("db", [1, 2], ids=["after the only stage", "between two stages"])
 def test_a_stack_that_is_removed_during_the_rollout_stays_removed(pyswarm, manager, monkeypatch, db):
-    async def remove_stack(self: rollout.Rollout, *_arguments: Any, **_options: Any) -> None:
-        if not removals:
-            removals.append(await self._client.remove_stack("shop"))
+    async def remove_and_watch(client: Any, *arguments: Any, **options: Any) -> submission.Outcome:
+        await client.remove_stack("shop")
+        return await submission.watch_release(client, *arguments, **options)
 
-    removals: list[object] = []
     write_project(db=1, web=1)
     pyswarm.ok("up", "--no-wait")
     write_project(db=db, web=2)
-    monkeypatch.setattr(rollout.Rollout, "_verify", remove_stack)
+    monkeypatch.setattr(up, "watch_release", remove_and_watch)
 
     assert "another command has" in pyswarm.fails("up")
     assert not list(manager.snapshot.services())
@@ -113,13 +119,13 @@ def test_a_folder_with_other_files_is_still_repaired_after_a_failed_build(pyswar
     storage.merged = {"": "the image of a service that was removed"}
 
     with monkeypatch.context() as patch:
-        patch.setattr(rollout, "build_images", AsyncMock(side_effect=FailedPrecondition("the build failed")))
+        patch.setattr(submission, "build_images", AsyncMock(side_effect=FailedPrecondition("the build failed")))
         assert "the build failed" in pyswarm.fails("up", "--no-wait")
 
     plan = pyswarm.ok("up", "--no-wait")
     assert "shop_dir.src has other files" in plan
     assert "lose their files" not in plan
-    assert storage.merged == {}
+    manager.until(lambda: storage.merged == {})
 
 
 def test_a_folder_with_other_files_is_still_repaired_after_a_failed_first_stage(pyswarm, manager, storage, monkeypatch):
@@ -132,14 +138,12 @@ def test_a_folder_with_other_files_is_still_repaired_after_a_failed_first_stage(
     storage.merged = {"": "the image of a service that was removed"}
 
     write_project(db=2, web=1, web_volumes="[./src:/src]")  # web waits for db's new image
-    failure = rollout.Outcome("failed", FailedPrecondition("db has failed"))
-    monkeypatch.setattr(rollout.Rollout, "_verify", AsyncMock(return_value=failure))
-    assert "db has failed" in pyswarm.fails("up")
+    manager.stuck.add(f"localhost/db@sha256:{2:064}")
+    assert "shop_db failed" in pyswarm.fails("up", "--wait-timeout=1")
     assert storage.merged
 
     write_project(db=3, web=1, web_volumes="[./src:/src]")
-    monkeypatch.setattr(rollout.Rollout, "_verify", AsyncMock(side_effect=[None, failure]))
-    assert "db has failed" in pyswarm.fails("up")
+    pyswarm.ok("up")
     assert storage.merged == {}, "the second stage restarts web, which may then merge its files"
 
 

@@ -80,15 +80,12 @@ def test_the_database_beside_the_settings_outlives_edits_failed_updates_and_down
     assert re.fullmatch(r"200 v1 v2 (v3 )+v2 v4 \[repaired\]", page(developer, "/starts"))
 
 
-def test_a_late_crash_is_undone_by_the_run_after_one_that_did_not_wait(
-    cluster: Cluster, developer: Developer, stack: dict[str, Any]
-) -> None:
+def test_a_late_crash_is_undone_although_up_did_not_wait(developer: Developer, stack: dict[str, Any]) -> None:
     assert up(developer, stack)[0] == 0
     stack["services"]["web"]["environment"] = {"VERSION": "v2", "FAULT": "import"}
     assert up(developer, stack, "--no-wait")[0] == 0
-    inspect = ("service", "inspect", f"{developer.name}_web")
-    cluster.until(lambda: "update completed" in cluster.pyswarm(*inspect), "the managers to complete the update")
-    assert (up(developer, stack)[0], page(developer)) == (1, "200 v1 key")
+    assert "run their previous version" in developer.fails("stack", "wait", developer.name)
+    assert page(developer) == "200 v1 key"
 
 
 def test_a_database_with_a_new_volume_is_migrated(developer: Developer, stack: dict[str, Any]) -> None:
@@ -167,5 +164,4 @@ def test_up_does_not_wait_for_the_restart_delay_of_a_crash_loop(developer: Devel
     assert up_in_crash_loop(project("2", db="httpd -f")) == 0
     developer.write({"compose.yaml": json.dumps(project("2", db="httpd -f")).replace("nc db 80", "nc db 81")})
     developer.ok("up", "--no-wait")
-    developer.cluster.until(is_backing_off, "a long restart delay", timeout_seconds=120)
-    assert "run their previous version" in developer.fails("up")
+    assert "run their previous version" in developer.fails("stack", "wait", developer.name)

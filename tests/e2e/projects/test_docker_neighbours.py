@@ -82,10 +82,10 @@ def test_an_upgrade_restarts_only_what_has_changed(cluster: Cluster, admin: Deve
     tasks = admin.ok("service", "ps", "-q", f"{name}_db")
     assert "is unchanged" in admin.ok("up")
     write(admin, **services | {"web": server("new")})
-    assert f"`expose` of {name}_db after the next change" in admin.run("up").stderr
+    assert f"`expose` of {name}_db after the next change" in admin.run("up", "--overwrite-hand-changes").stderr
     assert admin.ok("service", "ps", "-q", f"{name}_db") == tasks
     assert on_node(cluster, "docker", "exec", f"{name}-web-1", "cat", "/www/index.html").stdout == "new\n"
-    admin.ok("up", "--force-recreate", "db")
+    admin.ok("up", "--force-recreate", "--overwrite-hand-changes", "db")
     assert on_node(cluster, "docker", "exec", "db", "cat", "/www/index.html").stdout == "db\n"
 
 

@@ -89,7 +89,7 @@ def test_a_created_folder_keeps_its_services_through_a_drain_down_and_a_lost_dis
     assert "which is missing on node" in admin.fails("up")
     for service in (db, f"{admin.name}_reader"):
         admin.ok("service", "update", "--volume-policy=empty", service)
-    admin.ok("up")
+    admin.ok("up", "--overwrite-hand-changes")
     assert hosts_with(cluster, f"{folder}/starts") == [home]
 
 

@@ -154,7 +154,7 @@ def test_a_failed_one_time_step_keeps_its_dependents_from_being_updated(develope
     assert developer.get(developer.url(8001)) == "two\n"
 
 
-def test_an_interrupted_deploy_that_fails_is_undone_by_the_next_run(developer: Developer) -> None:
+def test_an_interrupted_deploy_that_fails_is_undone_without_its_client(developer: Developer) -> None:
     compose(developer, page_service("web", "one", 8001), page_service("api", "one", 8002))
     developer.ok("up")
     crashing = shell_service("web", "sleep 0.5; exit 1", "ports: ['8001:80']", "restart: always")
@@ -163,8 +163,8 @@ def test_an_interrupted_deploy_that_fails_is_undone_by_the_next_run(developer: D
         assert process.stdout is not None
         next(line for line in process.stdout if line.startswith(f"{developer.name}_web: "))
         process.send_signal(signal.SIGTERM)
-        assert "Run the same command again" in process.communicate(timeout=10)[1]
-    assert "run their previous version" in developer.fails("up")
+        assert "The managers finish the release" in process.communicate(timeout=10)[1]
+    assert "run their previous version" in developer.fails("stack", "wait", developer.name)
     assert [developer.get(developer.url(port)) for port in (8001, 8002)] == ["one\n", "one\n"]
 
 
@@ -190,7 +190,7 @@ def test_a_failed_deploy_does_not_undo_a_later_one(developer: Developer) -> None
         next(line for line in first.stdout if line.startswith(f"{developer.name}_worker: "))
         compose(developer, page_service("web", "two", 8001))
         developer.ok("up")
-        assert "so nothing was undone" in first.communicate(timeout=30)[1]
+        assert "another command has deployed stack" in first.communicate(timeout=30)[1]
     assert developer.get(developer.url(8001)) == "two\n"
 
 

@@ -109,7 +109,7 @@ def test_ps_logs_exec_and_cp_find_replicas_sidecars_and_long_names(cluster: Clus
         cluster.until(lambda: "| hello" in log.read_text().partition("web-3")[2], "the new task's lines")
         services["web"]["scale"], services["added"] = 4, service("late")
         del services["step"]
-        up(developer, services, "--remove-orphans")
+        up(developer, services, "--remove-orphans", "--overwrite-hand-changes")
         cluster.until(lambda: "| late-error" in log.read_text(), "the new service's lines")
         cluster.until(lambda: "| hello-error" in log.read_text().partition("web-4")[2], "lines after a removal")
 

@@ -29,15 +29,19 @@ from pyswarm.manager.api.networks import NetworksServicer
 from pyswarm.manager.api.path_queries import PathQueries
 from pyswarm.manager.core.leader.leadership import lead
 from pyswarm.manager.core.leader.runner import Loop
+from pyswarm.manager.features.releases.loop import ReleaseLoop
+from pyswarm.manager.features.releases.progress_board import ProgressBoard
+from pyswarm.manager.features.releases.servicer import ReleasesServicer
 from pyswarm.manager.migrations.previous_format import FORMAT_7
 from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.conflict import Conflict
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
+from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.model.objects import Node, Task, TaskStatus
 from pyswarm.proto.model.states import NodeState, TaskState
-from pyswarm.proto.v1 import control_pb2_grpc, needs_pb2_grpc, networks_pb2_grpc, volumes_pb2_grpc
+from pyswarm.proto.v1 import control_pb2_grpc, needs_pb2_grpc, networks_pb2_grpc, releases_pb2_grpc, volumes_pb2_grpc
 
 T = TypeVar("T")
 
@@ -87,6 +91,10 @@ class LiveManager:
         assert found is not None
         return [t for t in self.snapshot.tasks_of_service(found.id) if t.is_live and t.state is TaskState.RUNNING]
 
+    async def query_node(self, node_id: str, query: bytes) -> bytes:
+        """A test with folders replaces this."""
+        raise Unavailable(f"node {node_id} has no storage")
+
     # -- within
 
     async def serve(self, path: Path, started: "Future[asyncio.Event]", *, serves_needs: bool = False) -> None:
@@ -105,7 +113,21 @@ class LiveManager:
         networks = NetworksServicer(
             store=self.store, writer=self.writer, consensus=self.consensus, entropy=SYSTEM_ENTROPY
         )
+        board = ProgressBoard()
+        edges = {"clock": SYSTEM_CLOCK, "entropy": SYSTEM_ENTROPY}
+        releases = ReleasesServicer(
+            board=board, store=self.store, writer=self.writer, consensus=self.consensus, **edges
+        )
+        release_loop = ReleaseLoop(
+            self.store,
+            self.writer,
+            hooks=FEATURES,
+            board=board,
+            query_node=lambda *query: self.query_node(*query),
+            **edges,
+        )
         served: list[AddServicer] = [
+            lambda s: releases_pb2_grpc.add_ReleasesServicer_to_server(releases, s),
             lambda s: control_pb2_grpc.add_ControlServicer_to_server(control, s),
             lambda s: networks_pb2_grpc.add_NetworksServicer_to_server(networks, s),
             lambda s: volumes_pb2_grpc.add_VolumesServicer_to_server(NoVolumes(), s),
@@ -121,7 +143,7 @@ class LiveManager:
             entropy=SYSTEM_ENTROPY,
             consensus=self.consensus,
             failure_log=StrictFailureLog(),
-            extra_loops=[Loop("agents", lambda _: self._agents())],
+            extra_loops=[Loop("agents", lambda _: self._agents()), Loop("releases", release_loop.run)],
             hooks=FEATURES,
         )
         tasks = [asyncio.create_task(leading)]

@@ -107,7 +107,7 @@ class LifecycleWorld:
         )
 
     def _up(self, actor: Actor, *options: str) -> Outcome:
-        outcome = self.attempt("up", "-q", *options, actor=actor)
+        outcome = self.attempt("up", "-q", "--overwrite-hand-changes", *options, actor=actor)
         if outcome.has_succeeded and {"--no-wait", f"--name={PREVIEW}"}.isdisjoint(options):
             self.last_up = self.version, self.checkout.page, self.checkout.settings, self.specs()
         return outcome

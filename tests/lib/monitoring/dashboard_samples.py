@@ -20,12 +20,14 @@ from pyswarm.cli.view.cluster.raft import raft_json
 from pyswarm.cli.view.services.routes import RouteOverview
 from pyswarm.cli.view.volumes.backup_problems import BackupOverview
 from pyswarm.common.audit_record import Operation, Record
+from pyswarm.common.rules.releases import StackHistory
 from pyswarm.proto.model import objects, spec
 from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.networks import NetworkReference, NetworkSpec, Subnet
 from pyswarm.proto.model.node_loss import NodeLoss, NodeLossReport, ServiceImpact
 from pyswarm.proto.model.objects import Node, Revision, Service, Task, TaskStatus
 from pyswarm.proto.model.reasons import ReasonCode
+from pyswarm.proto.model.releases import ReleaseStatus
 from pyswarm.proto.model.resources import Platform, ResourceRequirements, Resources
 from pyswarm.proto.model.states import Availability, JobState, NodeState, Reachability, Role, TaskState, UpdateState
 from pyswarm.proto.v1 import alerts_pb2, control_pb2, layers_pb2, raft_pb2, usage_pb2
@@ -115,6 +117,13 @@ class SampleCluster(Struct, frozen=True):
             records.RaftQuery: raft_json(self.raft),
             records.SinglePointsQuery: self.single_points,
             records.RestrictionQuery: "",
+            records.ReleasesQuery: StackHistory(
+                (
+                    ReleaseStatus(1, "alice", phase="succeeded", has_worked=True),
+                    ReleaseStatus(2, "ci", phase="verifying"),
+                ),
+                current=2,
+            ),
             records.LastOutputQuery: self.output,
             records.SecretsQuery: self.secrets,
             records.ConfigsQuery: self.configs,

@@ -5,7 +5,7 @@ from functools import partial
 from ipaddress import IPv4Address
 from typing import Any
 
-from lib.managers.features import FEATURES
+from lib.managers.features import FEATURES, apply_stack
 from lib.shapes.parts import NOW, Work, nodes, nodes_for, replicas, shape, snapshot_of
 from lib.specs.builders import (
     a_cluster,
@@ -35,7 +35,7 @@ from pyswarm.manager.core.operations.network_removal import plan_cleanup, prune_
 from pyswarm.manager.core.operations.networks import create_network
 from pyswarm.manager.core.operations.services import update_service
 from pyswarm.manager.core.operations.stack_networks import apply_networks, check_no_implicit_detach
-from pyswarm.manager.core.operations.stacks import apply_stack, remove_stack
+from pyswarm.manager.core.operations.stacks import remove_stack
 from pyswarm.manager.core.scheduler.schedule import schedule
 from pyswarm.manager.store.changes import Change, Update
 from pyswarm.manager.store.formats import FORMAT

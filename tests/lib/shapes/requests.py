@@ -3,7 +3,7 @@
 from functools import partial
 from typing import Any
 
-from lib.managers.features import FEATURES
+from lib.managers.features import FEATURES, apply_stack, released_stack, rollback_stack
 from lib.shapes.parts import NOW, Work, nodes, nodes_for, replicas, shape, snapshot_of
 from lib.specs.builders import a_node, a_port, a_revision, a_service, a_service_spec, a_task, counting_ids
 from msgspec.structs import replace
@@ -35,7 +35,7 @@ from pyswarm.manager.core.operations.services import (
     update_service,
 )
 from pyswarm.manager.core.operations.stack_payloads import apply_payloads
-from pyswarm.manager.core.operations.stacks import apply_stack, remove_stack, rollback_stack
+from pyswarm.manager.core.operations.stacks import remove_stack
 from pyswarm.manager.core.orchestrator.moves.drain import request_drain, tasks_left_on
 from pyswarm.manager.core.orchestrator.reaper import reap
 from pyswarm.manager.core.orchestrator.reinstatement import reinstate_tasks
@@ -57,11 +57,11 @@ from pyswarm.proto.model.objects import (
     Network,
     Secret,
     Service,
-    Stack,
     Task,
     UpdateStatus,
 )
 from pyswarm.proto.model.reasons import ReasonCode
+from pyswarm.proto.model.releases import Stack
 from pyswarm.proto.model.spec import (
     ConfigSpec,
     ContainerSpec,
@@ -226,7 +226,7 @@ def _(size: int) -> Work:
 @shape(apply_stack, "again, each service with another image")
 def _(size: int) -> Work:
     many = services(size, stack="shop")
-    snapshot = snapshot_of(many, map(a_revision, many), [Stack("shop", services=specs(size))])
+    snapshot = snapshot_of(many, map(a_revision, many), released_stack("shop", specs(size)))
     return with_new_ids(
         apply_stack, snapshot, "shop", specs(size, image="registry.lab:5000/web:2"), prune=True, hooks=FEATURES
     )
@@ -241,15 +241,15 @@ def _(size: int) -> Work:
 @shape(rollback_stack, "with many services")
 def _(size: int) -> Work:
     many = services(size, stack="shop")
-    stack = Stack("shop", services=specs(size), previous=specs(size // 2, image="web:0"), deploys=2)
-    return with_new_ids(rollback_stack, snapshot_of(many, map(a_revision, many), [stack]), "shop", hooks=FEATURES)
+    stack = released_stack("shop", specs(size // 2, image="web:0"), specs(size))
+    return with_new_ids(rollback_stack, snapshot_of(many, map(a_revision, many), stack), "shop", hooks=FEATURES)
 
 
 @shape(remove_stack, "with many services, secrets and configs")
 def _(size: int) -> Work:
     kept = secrets(size, labels={STACK_LABEL: "shop"})
     many = services(size, stack="shop")
-    return partial(remove_stack, snapshot_of(many, kept, [Stack("shop", services=specs(size))]), "shop")
+    return partial(remove_stack, snapshot_of(many, kept, released_stack("shop", specs(size))), "shop")
 
 
 # -- secrets and configs

@@ -5,10 +5,11 @@ from typing import Any
 
 import pytest
 from lib.managers.access_api import OPERATOR, AccessApi, in_stack, stack_request
-from lib.managers.features import start_rollback
+from lib.managers.features import start_rollback, undo_stack
 from lib.specs.builders import a_cluster, a_node, a_task, with_overlay
 from msgspec.structs import replace
 
+from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.rules.node_support.agent_features import PRIVATE_PORTS, TASK_FEATURES, required_features
 from pyswarm.common.rules.node_support.engine_features import engine_features
 from pyswarm.common.specs.port_access import PRIVATE_BY_DEFAULT, access_of
@@ -175,10 +176,10 @@ async def test_a_rollback_does_not_close_a_port_that_has_always_been_public(whol
 
 async def test_neither_does_the_undo_of_a_deploy_whose_update_has_rolled_itself_back() -> None:
     api = await upgraded_cluster()
-    await api.deploy("shop", db(image="db:2", public="5432"), is_undoable=True)
+    await api.deploy("shop", db(image="db:2", public="5432"))
     step = start_rollback(api.store.view, api.service("shop_db"), now=0, why="it failed")
     await api.writer.write((Update(step.service), *step.extra))
-    await api.control.RollbackStack(pb.RollbackStackRequest(name="shop", undo=True), None)
+    await api.writer.write(undo_stack(api.store.view, "shop", new_id=SYSTEM_ENTROPY.new_id)[0].changes)
     assert access(api) == ["public"]
 
 
@@ -215,5 +216,5 @@ async def test_the_widest_range_fits_the_writes_of_several_deploys() -> None:
     for number in range(4):
         label = {"private": ports} if number % 2 else {}
         spec = db(f"{ports}:{ports}/udp", image=f"db:{number}", **label)
-        await api.deploy("shop", spec, is_undoable=True)
+        await api.deploy("shop", spec)
     assert set(access_by_revision(api)) == {"private"}

@@ -23,6 +23,7 @@ from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.model import objects, resources, spec
 from pyswarm.proto.model.keeps import Keeps
+from pyswarm.proto.model.releases import Stack
 from pyswarm.proto.model.states import Availability
 
 
@@ -78,7 +79,7 @@ def test_unused_new_fields_are_not_encoded() -> None:
 @pytest.mark.parametrize(
     ("addition", "change"),
     [
-        ("Stack", Create(objects.Stack("shop"))),
+        ("Stack", Create(Stack("shop"))),
         ("Stack", Delete("stack", "shop")),
         ("Task.attempt", Create(replace(a_task("t1"), attempt=1))),
         ("PortConfig.protocol", Create(a_service("web", ports=(spec.PortConfig(protocol="udp"),)))),

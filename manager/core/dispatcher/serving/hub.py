@@ -48,8 +48,9 @@ from pyswarm.manager.store.writer import Writer
 from pyswarm.manager.time_slices import in_batches
 from pyswarm.proto.errors import PermissionDenied, removed_caller
 from pyswarm.proto.model.networks import FloatingAssignment
-from pyswarm.proto.model.objects import Cluster, ClusterImage, Node, Revision, Service, Stack, Task
+from pyswarm.proto.model.objects import Cluster, ClusterImage, Node, Revision, Service, Task
 from pyswarm.proto.model.reboots import Reboots
+from pyswarm.proto.model.releases import Stack
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 
 T = TypeVar("T")

@@ -25,7 +25,7 @@ from pyswarm.common.rules.tasks.restart_tracker import is_recycled, tracker_of
 from pyswarm.common.rules.tasks.served_ports import lost_port_problem
 from pyswarm.common.rules.tasks.slot_history import SlotKey
 from pyswarm.common.rules.tasks.task_ends import is_node_fault
-from pyswarm.common.rules.tasks.task_waits import progress_due_at, waits_for_volume_operation
+from pyswarm.common.rules.tasks.task_waits import predecessor_stop_seconds, progress_due_at, waits_for_volume_operation
 from pyswarm.manager.core.orchestrator.slots import Slot
 from pyswarm.manager.core.orchestrator.timestamps import past_timestamp
 from pyswarm.manager.core.orchestrator.updates.port_waits import PortDeadline, port_deadline
@@ -282,7 +282,9 @@ def is_overdue(service: Service, task: Task, config: UpdateConfig, now: float) -
 def _due_at(service: Service, task: Task, config: UpdateConfig) -> float:
     """Return the deadline by which a task must run. A resumed update restarts the deadline of existing tasks."""
     since = max(task.created_at, task.start_after, service.update_status.started_at)
-    return progress_due_at(task, config.progress_deadline_seconds, since=since)
+    return progress_due_at(task, config.progress_deadline_seconds, since=since) + predecessor_stop_seconds(
+        service, task
+    )
 
 
 def allowed_by_canary(progress: UpdateProgress, config: UpdateConfig) -> int:

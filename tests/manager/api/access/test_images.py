@@ -13,7 +13,8 @@ from pyswarm.manager.api.relay.images import _check_may_write
 from pyswarm.manager.store.changes import Create, Delete
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import PermissionDenied
-from pyswarm.proto.model.objects import ClusterImage, Stack
+from pyswarm.proto.model.objects import ClusterImage
+from pyswarm.proto.model.releases import Stack
 from pyswarm.proto.model.spec import ContainerSpec
 from pyswarm.proto.model.users import User, UserRole, UserSpec
 

@@ -5,6 +5,7 @@ from contextlib import nullcontext
 from typing import Any
 
 import pytest
+from lib.managers.features import released_stack, rollback_stack, undo_stack
 from lib.specs.builders import a_revision
 from msgspec.structs import replace
 
@@ -12,12 +13,12 @@ from pyswarm.common.specs.quotas import default_warnings
 from pyswarm.manager.api.access.quotas import check_quotas, has_quotas, requires_user_namespace, scope_usage
 from pyswarm.manager.core.operations.defaults import exemption_warnings, with_defaults
 from pyswarm.manager.core.operations.services import update_service
-from pyswarm.manager.core.operations.stacks import rollback_stack
 from pyswarm.manager.store.changes import Create, Delete, Expect, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import PermissionDenied
 from pyswarm.proto.model.confinement import Confinement
-from pyswarm.proto.model.objects import STACK_LABEL, Cluster, JobStatus, Node, Service, Stack, UpdateStatus
+from pyswarm.proto.model.objects import STACK_LABEL, Cluster, JobStatus, Node, Service, UpdateStatus
+from pyswarm.proto.model.releases import Baseline, FormerService
 from pyswarm.proto.model.resources import ResourceRequirements, Resources
 from pyswarm.proto.model.spec import (
     Autoscale,
@@ -213,9 +214,10 @@ def test_a_privileged_service_that_predates_the_requirement_does_not_block_its_s
 def test_only_undoing_a_failed_update_returns_to_no_user_namespace(undo: bool, state: UpdateState, expected: str):
     old, new = with_container(), with_container(user_namespace="auto", dir="/new")
     web = replace(new, previous_spec=old.spec, update_status=UpdateStatus(state))
-    stack = Stack("shop", services=(new.spec,), previous=(old.spec,), deploys=2)
-    snapshot = Snapshot.of(user(requires=True), web, stack)
-    plan, _ = rollback_stack(snapshot, "shop", undo=undo, new_id=lambda: "id", hooks=())
+    stack, *releases = released_stack("shop", [old.spec], [new.spec])
+    stack = replace(stack, baseline=Baseline(1, services=(FormerService(old.spec.name, old.spec),)))
+    snapshot = Snapshot.of(user(requires=True), web, stack, *releases)
+    plan, _ = (undo_stack if undo else rollback_stack)(snapshot, "shop", new_id=lambda: "id")
     check_quotas(snapshot, plan.changes)
     written = plan.written(Service, 1)
     assert written is not None

@@ -17,7 +17,8 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, NotFound, PermissionDenied, SwarmError
 from pyswarm.proto.model.networks import NetworkReference, NetworkSpec, Subnet
-from pyswarm.proto.model.objects import STACK_LABEL, VERSION_OF_LABEL, Secret, Stack
+from pyswarm.proto.model.objects import STACK_LABEL, VERSION_OF_LABEL, Secret
+from pyswarm.proto.model.releases import Stack
 from pyswarm.proto.model.spec import ConfigReference, ConfigSpec, Dependency, NodeSpec, SecretReference, SecretSpec
 from pyswarm.proto.model.states import Availability, PublishMode, StartCondition
 from pyswarm.proto.model.users import PortRange, User, UserRole, UserSpec

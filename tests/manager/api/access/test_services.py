@@ -27,9 +27,9 @@ from pyswarm.proto.model.objects import (
     AsSent,
     Config,
     Secret,
-    Stack,
     UpdateStatus,
 )
+from pyswarm.proto.model.releases import Stack
 from pyswarm.proto.model.spec import (
     ClusterSpec,
     ConfigReference,

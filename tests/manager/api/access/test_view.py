@@ -29,10 +29,10 @@ from pyswarm.proto.model.objects import (
     RootRotation,
     Scale,
     Secret,
-    Stack,
     TaskStatus,
 )
 from pyswarm.proto.model.reasons import StateReason
+from pyswarm.proto.model.releases import Stack
 from pyswarm.proto.model.spec import (
     LogDriver,
     SecretSpec,

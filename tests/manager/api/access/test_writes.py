@@ -30,15 +30,10 @@ from pyswarm.proto.model.objects import (
     Network,
     Scale,
     Secret,
-    Stack,
 )
+from pyswarm.proto.model.releases import Stack
 from pyswarm.proto.model.routes import PROXY_NAME, Proxy, ProxySpec, Route
-from pyswarm.proto.model.spec import (
-    ConfigSpec,
-    EndpointSpec,
-    SecretReference,
-    SecretSpec,
-)
+from pyswarm.proto.model.spec import ConfigSpec, EndpointSpec, SecretReference, SecretSpec
 from pyswarm.proto.model.users import User, UserRole, UserSpec
 from pyswarm.proto.model.volumes import BackupPolicy, ClusterVolume, ManagedVolume, VolumeCopy, VolumeOwner
 

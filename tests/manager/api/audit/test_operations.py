@@ -10,7 +10,8 @@ from pyswarm.manager.api.audit.operations import ALSO_MAX, action_of, describe_w
 from pyswarm.manager.api.audit.refusal_limit import CALLERS_PER_WINDOW, OTHER_CALLERS, RefusalLimit
 from pyswarm.manager.store.changes import Create, Delete, Expect, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.objects import Secret, Stack
+from pyswarm.proto.model.objects import Secret
+from pyswarm.proto.model.releases import Stack
 from pyswarm.proto.model.spec import SecretSpec
 
 WEB = a_service("id-web", spec=a_service_spec("web"))

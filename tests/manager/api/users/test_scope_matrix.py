@@ -23,7 +23,16 @@ from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import NotFound, PermissionDenied, SwarmError
 from pyswarm.proto.model.objects import STACK_LABEL, Config, Network, Secret, Service
 from pyswarm.proto.model.users import UserRole
-from pyswarm.proto.v1 import alerts_pb2, logs_pb2, metrics_pb2, networks_pb2, overview_pb2, types_pb2, usage_pb2
+from pyswarm.proto.v1 import (
+    alerts_pb2,
+    logs_pb2,
+    metrics_pb2,
+    networks_pb2,
+    overview_pb2,
+    releases_pb2,
+    types_pb2,
+    usage_pb2,
+)
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1.control_pb2_grpc import ControlStub
 
@@ -84,6 +93,7 @@ READS: dict[str, Callable[[Stack], Message]] = {
     "Control.Events": lambda s: pb.EventsRequest(since=s.service.created_at - 1, until=time.time()),
     "Control.Watch": lambda s: pb.WatchRequest(after_version=s.service.version - 1, service_id=s.service.id),
     "Control.PlanStack": Stack.deployment,
+    "Control.PlanRollbackStack": lambda s: pb.RollbackStackRequest(name=s.name),
     "Alerts.ListAlerts": lambda _: alerts_pb2.ListAlertsRequest(),
     "Metrics.GetClusterMetrics": lambda _: metrics_pb2.GetClusterMetricsRequest(),
     "Networks.ListNetworks": lambda _: networks_pb2.ListNetworksRequest(),
@@ -123,6 +133,11 @@ WRITES: dict[str, Callable[[Stack], Message]] = {
 NEED_NODES: dict[str, Callable[[Stack], Message]] = {
     "Control.RebalanceServices": lambda s: pb.RebalanceServicesRequest(ids=[s.service.id]),
     "Logs.SubscribeLogs": lambda s: logs_pb2.SubscribeLogsRequest(service_ids=[s.service.id]),
+    "Releases.DiffReleases": lambda s: releases_pb2.DiffReleasesRequest(stack=s.name, old=1, new=2),
+    "Releases.ListReleases": lambda s: releases_pb2.ListReleasesRequest(stack=s.name),
+    "Releases.WaitRelease": lambda s: releases_pb2.WaitReleaseRequest(stack=s.name, number=1),
+    "Releases.LockStack": lambda s: releases_pb2.LockStackRequest(stack=s.name, reason="an incident"),
+    "Releases.UnlockStack": lambda s: releases_pb2.UnlockStackRequest(stack=s.name),
     "Overview.GetRestriction": lambda s: overview_pb2.GetRestrictionRequest(service_id=s.service.id),
 }
 """In scope, they succeed with nothing to do, since no task runs. Out of scope, they must fail."""
@@ -183,6 +198,9 @@ NEED_BACKUPS = {
 }
 """tests/cli/commands/test_target_browsing.py calls them in and out of a scope."""
 
+NEED_RELEASES = {"Control.PlanPromoteStack", "Control.PromoteStack", "Releases.AbortRelease"}
+"""They depend on a release's phase. tests/manager/api/test_releases_api.py calls them in and out of a scope."""
+
 NEED_ROUTES = {"Routes.ListRoutes", "Routes.SubscribeRouteLogs"}
 """tests/manager/features/routes calls them with routes in and out of a scope."""
 
@@ -217,7 +235,7 @@ async def respond(channel: grpc.aio.Channel, method: MethodDescriptor, request: 
 
 
 def test_every_method_for_scoped_users_is_covered():
-    elsewhere = NEED_TASKS | NEED_IMAGES | NEED_VOLUMES | NEED_BACKUPS | NEED_ROUTES
+    elsewhere = NEED_TASKS | NEED_IMAGES | NEED_VOLUMES | NEED_BACKUPS | NEED_RELEASES | NEED_ROUTES
     assert SCOPED.keys() == REQUESTS.keys() | WITHOUT_STACK | elsewhere
 
 

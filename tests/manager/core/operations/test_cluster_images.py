@@ -10,7 +10,8 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, InvalidReference, NotFound
 from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.object_union import Object
-from pyswarm.proto.model.objects import ClusterImage, Node, Stack
+from pyswarm.proto.model.objects import ClusterImage, Node
+from pyswarm.proto.model.releases import Stack
 from pyswarm.proto.model.states import NodeState
 
 OLD, NEW = "sha256:" + "a" * 64, "sha256:" + "b" * 64

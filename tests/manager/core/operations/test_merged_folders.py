@@ -6,7 +6,6 @@ from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.common.specs.storage.image_mounts import with_converted_copies
-from pyswarm.manager.core.operations.stacks import DeployOptions
 from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.model.spec import Mount
 from pyswarm.proto.model.states import MountType
@@ -26,11 +25,7 @@ def spec_with(mount, env=()):
 
 def deploy(world, spec):
     world.clock.advance(10)
-    world.apply(
-        apply_stack(
-            world.snapshot, "shop", [spec], prune=False, options=DeployOptions(is_undoable=True), new_id=world.new_id
-        )[0].changes
-    )
+    world.apply(apply_stack(world.snapshot, "shop", [spec], prune=False, new_id=world.new_id)[0].changes)
     return latest_revision(world)
 
 

@@ -12,7 +12,8 @@ from pyswarm.manager.core.ownership.volume_owners import owning_stacks
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import AlreadyExists
 from pyswarm.proto.model.networks import NetworkReference, NetworkSpec
-from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL, ClusterImage, Stack
+from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL, ClusterImage
+from pyswarm.proto.model.releases import Stack
 from pyswarm.proto.model.spec import ConfigReference, ConfigSpec, SecretReference, SecretSpec
 from pyswarm.proto.v1 import control_pb2 as pb
 

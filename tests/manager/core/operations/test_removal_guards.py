@@ -3,6 +3,7 @@
 import re
 
 import pytest
+from lib.managers.features import released_stack
 from lib.specs.builders import a_cluster, a_network, a_node, a_revision, a_service, a_service_spec, a_task
 from msgspec.structs import replace
 
@@ -15,7 +16,7 @@ from pyswarm.manager.core.operations.stack_networks import check_no_implicit_det
 from pyswarm.manager.store.changes import Delete, Plan
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, NotFound
-from pyswarm.proto.model.objects import STACK_LABEL, Attachment, ClusterImage, ManagerStatus, NodeDescription, Stack
+from pyswarm.proto.model.objects import STACK_LABEL, Attachment, ClusterImage, ManagerStatus, NodeDescription
 from pyswarm.proto.model.spec import ClusterSpec
 from pyswarm.proto.model.states import NodeState, Role
 
@@ -117,6 +118,6 @@ def test_image_rm_takes_an_image_that_only_a_rollback_needs_but_none_that_the_ca
         ClusterImage(f"app:1@{digest}", 1, name="app:1", digest=digest)
         for digest in ("sha256:" + "a" * 64, "sha256:" + "b" * 64)
     ]
-    snapshot = Snapshot.of(*images, Stack("app", previous=(a_service_spec(image=images[0].id),)))
+    snapshot = Snapshot.of(*images, *released_stack("app", [a_service_spec(image=images[0].id)], []))
     assert sorted(deleted(remove_images(snapshot, "app:1"))) == [image.id for image in images]
     assert deleted(remove_images(snapshot, "app:1", images[:1])) == [images[0].id]

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 import pytest
-from lib.managers.features import FEATURES
+from lib.managers.features import FEATURES, apply_stack
 from lib.specs.builders import a_service_spec
 from lib.worlds.world import World
 
@@ -160,7 +160,7 @@ LABELS = {STACK_LABEL: "shop"}
 
 
 def deploy(world: World, *payloads: SecretSpec | ConfigSpec, services_: tuple[ServiceSpec, ...] = ()) -> list[str]:
-    plan, outcome = stacks.apply_stack(
+    plan, outcome = apply_stack(
         world.snapshot, "shop", services_, payloads=payloads, prune=False, new_id=world.new_id, hooks=FEATURES
     )
     world.apply(plan.changes)

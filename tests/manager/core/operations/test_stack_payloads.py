@@ -10,6 +10,7 @@ from pyswarm.common.specs.content_policy import ContentPolicy
 from pyswarm.manager.core.operations.secret_rotation import prune_payloads
 from pyswarm.manager.core.operations.stacks import remove_stack
 from pyswarm.manager.core.references.payloads import newest_secret
+from pyswarm.manager.core.releases.history import RELEASES_KEPT
 from pyswarm.proto.errors import InvalidArgument, Reason
 from pyswarm.proto.model.objects import KEEP_WITH_VOLUMES_LABEL, STACK_LABEL
 from pyswarm.proto.model.spec import ConfigReference, ConfigSpec, FileTarget, SecretReference, SecretSpec
@@ -104,9 +105,11 @@ def test_a_rollback_does_not_undo_a_later_rotation(world):
 
 
 def test_old_versions_do_not_pile_up(world):
-    for number in range(8):
+    for number in range(25):
         deploy(world, settings=b"%d" % number)
-    assert {config.spec.data for config in world.snapshot.configs()} <= {b"5", b"6", b"7"}
+    # The first content stays for the undo: no leader finishes a release here.
+    kept = {config.spec.data for config in world.snapshot.configs()} - {b"a", b"0"}
+    assert kept <= {b"%d" % number for number in range(24 - RELEASES_KEPT, 25)}
 
 
 @pytest.mark.parametrize("policy", [KEEP, ROTATE])

@@ -8,8 +8,10 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.node_support.agent_features import TASK_FEATURES
 from pyswarm.manager.core.operations.cluster_images import _images_in_use
+from pyswarm.manager.core.releases.history import rollback_target
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.model.objects import STACK_LABEL
+from pyswarm.proto.model.releases import Release
 from pyswarm.proto.model.spec import Mount, ReplicatedJob, RestartPolicy, ServiceSpec
 from pyswarm.proto.model.states import MountType, RestartCondition, UpdateState
 
@@ -48,7 +50,7 @@ def test_only_a_mounted_image_rolls_the_service(world: World) -> None:
     stack, previous = world.snapshot.stack("shop"), world.service("shop_db").previous_spec
     assert stack is not None
     assert previous is not None
-    assert stack.previous == (first,)
+    assert world.snapshot.find(Release, f"shop/{rollback_target(world.snapshot, stack)}").services == (first,)
     assert previous.task_template.container_spec == first.task_template.container_spec
     assert _images_in_use(world.snapshot, with_rollbacks=True).keys() & {"files:1", "seed:1"} == {"files:1"}
 

@@ -16,11 +16,12 @@ from pyswarm.manager.core.operations.registry_logins import logins_for, with_ser
 from pyswarm.manager.core.operations.secret_rotation import prune_payloads
 from pyswarm.manager.core.operations.secrets import create_payload
 from pyswarm.manager.core.operations.services import stop_or_start_service, update_service
-from pyswarm.manager.store.changes import Create, Plan, Update
+from pyswarm.manager.store.changes import Create, Delete, Plan, Update
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.logins import Login
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.objects import STACK_LABEL, ClusterImage, Network
+from pyswarm.proto.model.releases import Release
 from pyswarm.proto.model.spec import ContainerSpec, SecretReference, SecretSpec
 from pyswarm.proto.model.states import UpdateState
 
@@ -96,6 +97,8 @@ def test_its_secret_is_neither_pruned_nor_removed(world: World):
 
     deploy(world, FIXED)
     world.settle()
+    releases = [Delete("release", release.id) for release in world.snapshot.all(Release)]  # they keep it too
+    world.apply([*releases, Delete("stack", "shop")])
     assert prune_payloads(world.snapshot, "secret", everything=True)[1] == ("key",)
 
 

@@ -17,7 +17,7 @@ from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.watch import Commit
 from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL, UpdateStatus
 from pyswarm.proto.model.reboots import RebootState
-from pyswarm.proto.model.spec import UpdateConfig
+from pyswarm.proto.model.spec import Dependency, UpdateConfig
 from pyswarm.proto.model.states import Availability, FailureAction, NodeState, RestartCondition, TaskState, UpdateState
 
 NAMES = ("shop_a", "shop_b", "shop_c")
@@ -263,6 +263,16 @@ def test_a_completed_step_with_the_same_image_is_not_down():
     deploy(world, services("etcd:2"))
     world.settle()
     assert images(world) == ["etcd:2"] * 3
+
+
+@pytest.mark.parametrize(("awaited", "is_member"), [(NAMES, False), (NAMES[:2], True)])
+def test_a_setup_step_that_waits_for_all_members_does_not_block_them(awaited, is_member):
+    world = started(services())
+    world.create(replace(member("shop_init"), depends_on=tuple(map(Dependency, awaited))))
+    world.apply(stop_or_start_service(world.snapshot, world.service("shop_init").id, is_stopped=True).changes)
+    deploy(world, services("etcd:2"))
+    world.run_for(100)
+    assert images(world) == ["etcd:1" if is_member else "etcd:2"] * 3
 
 
 def test_the_preview_shows_the_restart_of_a_member_that_will_wait():

@@ -1,6 +1,7 @@
 """A service's only replica, or one with a stable slot, keeps its anonymous volumes however it was created."""
 
 import pytest
+from lib.managers.features import apply_stack
 from lib.worlds.volume_world import LOCAL, START_FIRST, VolumeWorld, mounting
 from msgspec.structs import replace
 
@@ -9,7 +10,6 @@ from pyswarm.common.specs.storage.replica_volumes import replica_volume_name, wi
 from pyswarm.engine.docker_json.docker_form import docker_spec
 from pyswarm.manager.core.dispatcher.reports import Report, fold
 from pyswarm.manager.core.operations.services import stop_or_start_service, update_service
-from pyswarm.manager.core.operations.stacks import apply_stack
 from pyswarm.manager.core.tasks.task_data import local_volumes
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.errors import FailedPrecondition

@@ -1,13 +1,13 @@
 """The job of `compose run` runs at most once, stays out of its stack's deployments, and is removed in the end."""
 
 import pytest
+from lib.managers.features import apply_stack
 from lib.specs.builders import a_service_spec
 from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.common.specs.content_policy import ContentPolicy
 from pyswarm.common.specs.storage.backup_labels import KEEP_LABEL, TARGET_LABEL
-from pyswarm.manager.core.operations.stacks import apply_stack
 from pyswarm.manager.core.orchestrator import jobs
 from pyswarm.manager.core.volumes import location_draft
 from pyswarm.manager.features.volumes.policies import labelled_volumes

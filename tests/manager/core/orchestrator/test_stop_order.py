@@ -3,6 +3,7 @@
 from itertools import pairwise, permutations
 
 import pytest
+from lib.managers.features import apply_stack
 from lib.worlds.volume_world import LOCAL, mounting
 from lib.worlds.world import World
 from msgspec.structs import replace
@@ -12,7 +13,7 @@ from pyswarm.manager.core.dispatcher.networks.network_table import NetworkTable
 from pyswarm.manager.core.dispatcher.networks.views import full_network_update
 from pyswarm.manager.core.dispatcher.reports import withdrawal_reports
 from pyswarm.manager.core.operations.services import remove_service
-from pyswarm.manager.core.operations.stacks import apply_stack, remove_stack
+from pyswarm.manager.core.operations.stacks import remove_stack
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.model.networks import NetworkReference
 from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL, Network, Node, Revision

@@ -1,6 +1,7 @@
 """A stopped service runs nothing and keeps its spec, and gets back what it had when it is started."""
 
 import pytest
+from lib.managers.features import apply_stack, rollback_stack
 from lib.specs.builders import a_service_spec
 from lib.worlds.world import World
 from msgspec.structs import replace
@@ -8,7 +9,7 @@ from msgspec.structs import replace
 from pyswarm.manager.api.explain.explanation import explain_service
 from pyswarm.manager.core.health.assessor import Assessor
 from pyswarm.manager.core.operations.services import record_pulled_images, stop_or_start_service, update_service
-from pyswarm.manager.core.operations.stacks import apply_stack, rollback_stack
+from pyswarm.manager.core.releases.history import rollback_target
 from pyswarm.manager.features.metrics.cron_runs import overdue_run
 from pyswarm.proto.model.health import HealthReason
 from pyswarm.proto.model.objects import STACK_LABEL, AsSent
@@ -133,11 +134,10 @@ def test_an_unchanged_update_by_dockers_client_starts_it_and_keeps_the_rollback_
 def test_a_deploy_starts_a_stopped_service_and_a_rollback_does_not(world: World) -> None:
     deploy(world, "r/web:1")
     deploy(world, "r/web:2")
-    record = world.snapshot.stack("shop")
     set_stopped(world, "shop_web", is_stopped=True)
     deploy(world, "r/web:2")
     assert world.running("shop_web")
-    assert world.snapshot.stack("shop") == record
+    assert rollback_target(world.snapshot, world.snapshot.stack("shop")) == 1
     set_stopped(world, "shop_web", is_stopped=True)
     world.apply(rollback_stack(world.snapshot, "shop", new_id=world.new_id, hooks=())[0].changes)
     world.settle()

@@ -17,7 +17,8 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.fields import plain_fields
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.object_union import Object
-from pyswarm.proto.model.objects import Config, Network, Revision, Secret, Stack, Task
+from pyswarm.proto.model.objects import Config, Network, Revision, Secret, Task
+from pyswarm.proto.model.releases import Release, Stack
 from pyswarm.proto.model.routes import CERTIFICATE_LABEL
 from pyswarm.proto.model.spec import ConfigSpec, Mount, SecretSpec
 from pyswarm.proto.model.states import MountType
@@ -37,6 +38,7 @@ REFERENCES = {
     "NetworkSpec.name": "network",
     "OperationVolume.name": "volume",
     "ProxySpec.dns_secret": "secret",
+    "ReleaseStatus.replaced_payloads": "secret",
     "Route.certificate": "secret",
     "RouteOptions.basic_auth": "secret",
     "SecretReference.secret_id": "secret",
@@ -50,6 +52,9 @@ WITHOUT_NEED = {
     "they repeat another reference of the same object": """
         Identity.addresses OperationVolume.volume_id ReplicaVolume.source VirtualAddress.network_id""",
     "`restore --as` reads only the original's backups": "OperationVolume.source_volume_id",
+    "a release's own networks and volumes, which its specs name too": """
+        Baseline.created_networks ReleaseOptions.seeded_volumes ReleaseOptions.stale_volumes Rollout.first_merges
+        Rollout.networks Rollout.removed_networks""",
     "a permission, which may name what does not exist": "UserSpec.networks",
 }
 
@@ -134,6 +139,17 @@ RebootOperation: message remedy pending_node_ids down_node_ids degraded_service_
 RebootResult: node_id hostname skip_reason
 RebootStep: node_id hostname request_id instance_id
 RebootWindow: time_zone
+ChangedService: name
+FormerService: name
+HandChange: field user
+Release: stack
+ReleaseFailure: service reason remedy
+ReleaseOptions: policy commit watched_services pulling_services stale_services
+ReleaseStatus: user commit action phase note warnings completed_services
+Rollout: user_id services kept recreated restarted removed logins aborted_by stages working steps
+ServiceCheck: service_id name
+SlotExits: slot
+StackLock: user reason
 Removal: stack depends_on dependent_ids replica_addresses
 RemovedUser: name key_ids
 ReplicaVolume: container target
@@ -244,7 +260,7 @@ def test_every_reference_makes_its_holder_a_dependent(path: Path) -> None:
         assert list(dependents.of_volume(VolumeUse("other", "", False))) == []
         return
     (dependent,) = set_of(dependents.of(subjects[kind], Need.ROLLBACK))
-    is_earlier = isinstance(holder, Stack) or path[0][1] == "previous_spec"
+    is_earlier = isinstance(holder, Stack | Release) or path[0][1] == "previous_spec"
     need = Need.ROLLBACK if is_earlier else Need.TASK if isinstance(holder, Revision) else Need.NOW
     assert dependent == (holder.id, need)
     # A stored service has the ids of what it uses, and the store's indexes have only those.

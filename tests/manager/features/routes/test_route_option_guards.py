@@ -2,17 +2,17 @@
 
 import pytest
 from lib.managers.access_api import in_stack
-from lib.managers.features import start_rollback
+from lib.managers.features import start_rollback, undo_stack
 from lib.routes.route_api import NOW, RouteApi
 from msgspec.structs import replace
 
 from pyswarm.cli.flags.values import parse_route
+from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.rules.tasks.served_ports import routed_ports
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.routes import Route
 from pyswarm.proto.model.spec import EndpointSpec, ServiceSpec
-from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 
 
@@ -44,11 +44,9 @@ async def test_removing_options_warns_and_replaces_no_task() -> None:
 async def test_a_failed_update_is_rolled_back_without_opening_a_route(protected: ServiceSpec) -> None:
     api = await RouteApi.start()
     await api.deploy("shop", OPEN)
-    await api.deploy(
-        "shop", replace(protected, task_template=replace(OPEN.task_template, force_update=1)), is_undoable=True
-    )
+    await api.deploy("shop", replace(protected, task_template=replace(OPEN.task_template, force_update=1)))
     automatic = start_rollback(api.store.view, api.service("shop_web"), now=NOW, why="").service
-    await api.control.RollbackStack(pb.RollbackStackRequest(name="shop", undo=True), None)
+    await api.writer.write(undo_stack(api.store.view, "shop", new_id=SYSTEM_ENTROPY.new_id)[0].changes)
     for service in (automatic, api.service("shop_web")):
         assert (service.spec.endpoint_spec, service.spec.task_template.force_update) == (protected.endpoint_spec, 0)
 
@@ -56,8 +54,8 @@ async def test_a_failed_update_is_rolled_back_without_opening_a_route(protected:
 async def test_a_route_that_returns_to_another_service_stays_protected() -> None:
     api = await RouteApi.start()
     await api.deploy("shop", OPEN)
-    await api.deploy("shop", routed(), replace(PROTECTED, name="shop_new"), is_undoable=True)
-    await api.control.RollbackStack(pb.RollbackStackRequest(name="shop", undo=True), None)
+    await api.deploy("shop", routed(), replace(PROTECTED, name="shop_new"))
+    await api.writer.write(undo_stack(api.store.view, "shop", new_id=SYSTEM_ENTROPY.new_id)[0].changes)
     assert api.service("shop_web").spec.endpoint_spec == PROTECTED.endpoint_spec
 
 

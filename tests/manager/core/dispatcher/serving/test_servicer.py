@@ -27,7 +27,8 @@ from pyswarm.manager.store.changes import Change, Create, Delete, Update
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, PermissionDenied, Unavailable
-from pyswarm.proto.model.objects import ManagerStatus, NodeDescription, Stack, TaskStatus
+from pyswarm.proto.model.objects import ManagerStatus, NodeDescription, TaskStatus
+from pyswarm.proto.model.releases import Stack
 from pyswarm.proto.model.states import NodeState, Role, TaskState
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 from pyswarm.proto.v1 import types_pb2

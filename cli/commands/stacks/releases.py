@@ -1,0 +1,200 @@
+"""The commands for a stack's releases: `history`, `diff`, `rollback`, `promote`, `wait`, `abort`, `lock`, `unlock`."""
+
+import click
+
+from pyswarm.cli.client.control import connect
+from pyswarm.cli.client.run import query_with, run_with
+from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands.confirmation import yes_option
+from pyswarm.cli.commands.following import background_wait, run_and_follow
+from pyswarm.cli.commands.hand_changes import confirm_overwriting
+from pyswarm.cli.commands.kept_warnings import warning_about_kept_files
+from pyswarm.cli.commands.shared import echo_list, echo_stderr, echo_warnings, format_option, quiet_option
+from pyswarm.cli.commands.stacks.compose_files import echo_changes
+from pyswarm.cli.commands.stacks.plan import echo_stack_plan
+from pyswarm.cli.commands.stacks.release_waits import follow_release, wait_for_end
+from pyswarm.cli.flags.waiting import wait_options, wait_timeout_option
+from pyswarm.cli.library.releases import error_of
+from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.view.services.releases import RELEASE_COLUMNS, diff_lines, release_row
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.printable import escape_line
+from pyswarm.common.rules.releases import describe_hand_changes, describe_lock, describe_release
+from pyswarm.proto.errors import NotFound
+from pyswarm.proto.model.releases import Phase
+
+_NUMBER = click.IntRange(min=1, max=2**63 - 1)
+
+_dry_run_option = click.option("--dry-run", is_flag=True, help="Show the plan, and change nothing")
+_quiet_option = click.option("-q", "--quiet", is_flag=True, help="Suppress progress output")
+
+
+@click.command(cls=Command, help="List a stack's releases. A star marks the current one.")
+@format_option
+@quiet_option
+@click.argument("name", metavar="STACK")
+@pass_settings
+def history(settings: Settings, format_: str, quiet: bool, name: str) -> None:
+    stack = query_with(connect(settings), lambda client: client.releases.history(name))
+    now = SYSTEM_CLOCK.now()
+    rows = [release_row(each, is_current=each.number == stack.current, now=now) for each in reversed(stack.releases)]
+    echo_list(rows, RELEASE_COLUMNS, format_=format_, quiet=quiet, id_key="Number")
+
+    if format_ or quiet:
+        return
+    if changes := list(describe_hand_changes(stack.changed_services)):
+        click.echo("\n".join(("", "Changed by hand since:", *(escape_line(f"  {line}") for line in changes))))
+    if stack.lock is not None:
+        click.echo("\n" + escape_line(f"The {describe_lock(name, stack.lock)}"))
+
+
+@click.command(
+    cls=Command,
+    help="Compare two releases, or one with what runs. OLD is the current release by default. Secrets and the values "
+    "of variables are not shown.",
+)
+@click.argument("name", metavar="STACK")
+@click.argument("old", metavar="[OLD]", type=_NUMBER, required=False)
+@click.argument("new", metavar="[NEW]", type=_NUMBER, required=False)
+@pass_settings
+def diff(settings: Settings, name: str, old: int | None, new: int | None) -> None:
+    objects = query_with(connect(settings), lambda client: client.releases.diff(name, old or 0, new or 0))
+    for each in objects:
+        click.echo("\n".join(diff_lines(each.kind, each.name, each.action, each.differences)))
+    if not objects:
+        echo_stderr("No differences.")
+
+
+@click.command(cls=Command, help="Return a stack to an earlier release. Runs no one-time step, and waits for the rest.")
+@click.option("--to", type=_NUMBER, metavar="RELEASE", help="Its number (default: the last other one that worked)")
+@_dry_run_option
+@wait_options("the services converge")
+@_quiet_option
+@click.argument("name", metavar="STACK")
+@pass_settings
+def rollback(settings: Settings, to: int | None, dry_run: bool, detach: bool, quiet: bool, name: str) -> None:
+    async def roll_back() -> None:
+        async with connect(settings) as client:
+            services = [] if detach else [row.service for row in await client.services(stack=name)]
+            async with warning_about_kept_files(client, services):
+                result = await client.releases.rollback(name, to=to or 0)
+                echo_warnings(result.warnings)
+                echo_changes(result.changes)
+                if not detach:
+                    await follow_release(client, name, result, quiet=quiet)
+
+    if dry_run:
+        echo_stack_plan(query_with(connect(settings), lambda client: client.releases.plan_rollback(name, to=to or 0)))
+    else:
+        run_and_follow(roll_back(), status_command=f"pyswarm stack wait {name}")
+
+
+@click.command(
+    cls=Command,
+    help="Deploy the images of one stack's release to another. The target keeps its own settings. As with `up`, "
+    "one-time steps run first, and a failure is undone.",
+)
+@click.option("--release", type=_NUMBER, metavar="RELEASE", help="The source's release (default: its current one)")
+@_dry_run_option
+@yes_option
+@wait_options("the services are up")
+@_quiet_option
+@click.argument("source", metavar="SOURCE")
+@click.argument("name", metavar="TARGET")
+@pass_settings
+def promote(
+    settings: Settings, release: int | None, dry_run: bool, yes: bool, detach: bool, quiet: bool, source: str, name: str
+) -> None:
+    number = release or 0
+
+    async def submit(*, overwrites: bool) -> None:
+        async with connect(settings) as client:
+            result = await client.releases.promote(source, name, release=number, reverts_hand_changes=overwrites)
+            echo_warnings(result.warnings)
+            echo_changes(result.changes)
+            if not result.changes:
+                click.echo(escape_line(f"Stack {name} has these images already."))
+            if not detach:
+                await follow_release(client, name, result, quiet=quiet)
+
+    plan = query_with(connect(settings), lambda client: client.releases.plan_promotion(source, name, release=number))
+    if dry_run:
+        echo_stack_plan(plan)
+        return
+    if plan.reverted_changes and not yes:
+        confirm_overwriting(plan.reverted_changes, flag="--yes")
+    run_and_follow(submit(overwrites=yes or bool(plan.reverted_changes)), status_command=f"pyswarm stack wait {name}")
+
+
+@click.command(cls=Command, help="Wait for a release, by default the newest. Fails unless it has succeeded.")
+@wait_timeout_option
+@_quiet_option
+@click.argument("name", metavar="STACK")
+@click.argument("number", metavar="[RELEASE]", type=_NUMBER, required=False)
+@pass_settings
+def wait(settings: Settings, quiet: bool, name: str, number: int | None) -> None:
+    async def follow() -> None:
+        async with connect(settings) as client:
+            numbers = [status.number for status in (await client.releases.history(name)).releases]
+            if not numbers or number not in (None, *numbers):
+                message = f"stack {name} has no release {number or ''}".rstrip()
+                raise NotFound(message, remedy=f"`pyswarm stack history {name}` lists those that are kept.")
+
+            async with background_wait():
+                status = await wait_for_end(client, name, number or numbers[-1], quiet=quiet)
+            if error := error_of(name, status):
+                raise error
+            click.echo(escape_line(f"The {describe_release(name, status)}."))
+
+    run_and_follow(follow(), status_command=f"pyswarm stack wait {name}")
+
+
+@click.command(
+    cls=Command,
+    help="Undo a release that is under way, and stop its one-time steps. By default that is the oldest unfinished one.",
+)
+@wait_options("it is undone")
+@_quiet_option
+@click.argument("name", metavar="STACK")
+@click.argument("number", metavar="[RELEASE]", type=_NUMBER, required=False)
+@pass_settings
+def abort(settings: Settings, detach: bool, quiet: bool, name: str, number: int | None) -> None:
+    async def abort_and_follow() -> None:
+        async with connect(settings) as client:
+            aborted = await client.releases.abort(name, number or 0)
+            if detach:
+                return
+            async with background_wait():
+                status = await wait_for_end(client, name, aborted, quiet=quiet)
+
+            has_failed_undo = status.phase == Phase.FAILED and status.stage and status.note
+            if has_failed_undo and (error := error_of(name, status)):
+                raise error
+            click.echo(escape_line(f"The {describe_release(name, status)}. {status.note}".rstrip()))
+
+    run_and_follow(abort_and_follow(), status_command=f"pyswarm stack wait {name}")
+
+
+@click.command(
+    cls=Command,
+    help="Refuse all deploys of a stack, such as during an incident. Only you may still roll it back, or change its "
+    "services with `pyswarm service`.",
+)
+@click.option("--reason", required=True, help="What everybody who is refused is told")
+@click.argument("name", metavar="STACK")
+@pass_settings
+def lock(settings: Settings, reason: str, name: str) -> None:
+    stack = run_with(connect(settings), lambda client: client.releases.lock(name, reason))
+    click.echo(escape_line(name))
+    echo_warnings(
+        f"{describe_release(name, status)}, and goes on.\nTo undo it: `pyswarm stack abort {name} {status.number}`."
+        for status in stack.unfinished
+    )
+
+
+@click.command(cls=Command, help="Accept deploys of a stack again, whoever has locked it.")
+@click.argument("name", metavar="STACK")
+@pass_settings
+def unlock(settings: Settings, name: str) -> None:
+    run_with(connect(settings), lambda client: client.releases.unlock(name))
+    click.echo(escape_line(name))

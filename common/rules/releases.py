@@ -1,0 +1,62 @@
+"""A stack's history as clients see it, and the words that describe releases everywhere (pure)."""
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+
+from msgspec import Struct
+
+from pyswarm.common.values.human import iso_time
+from pyswarm.proto.model.releases import ChangedService, Phase, ReleaseFailure, ReleaseStatus, StackLock
+
+
+class StackHistory(Struct, frozen=True):
+    """`releases` are the oldest first. `changed_services` were changed by hand since a release last wrote them."""
+
+    releases: tuple[ReleaseStatus, ...] = ()
+    current: int = 0
+    rollback_target: int = 0
+    changed_services: tuple[ChangedService, ...] = ()
+    lock: StackLock | None = None
+
+    @property
+    def unfinished(self) -> list[ReleaseStatus]:
+        return [status for status in self.releases if not status.is_finished]
+
+
+def describe_phase(status: ReleaseStatus) -> str:
+    if status.phase == Phase.APPLYING and status.stage:
+        return f"applying stage {status.stage} of {status.stage_count}"
+    return status.phase
+
+
+def describe_release(stack: str, status: ReleaseStatus) -> str:
+    """Return a sentence such as `release 4 of stack shop (deploy by alice) is verifying`."""
+    verb = {Phase.SUCCEEDED: "has", Phase.FAILED: "has", Phase.UNDONE: "was", Phase.SUPERSEDED: "was"}
+    author = f" by {status.user}" if status.user else ""
+    text = f"release {status.number} of stack {stack} ({status.action}{author})"
+    text += f" {verb.get(Phase(status.phase), 'is')} {describe_phase(status)}"
+    if status.phase == Phase.WAITING:
+        return f"{text} {status.note}"
+    return f"{text}: {describe_failure(status.failure)}" if status.failure else text
+
+
+def describe_failure(failure: ReleaseFailure) -> str:
+    return f"service {failure.service} failed: {failure.reason}" if failure.service else failure.reason
+
+
+def describe_hand_changes(services: Iterable[ChangedService]) -> Iterator[str]:
+    """Yield a line for each service and change: `shop_web: alice changed env DEBUG at 2026-03-01T02:14:09Z`."""
+    for service in services:
+        fields: defaultdict[tuple[str, float], list[str]] = defaultdict(list)
+        for change in service.changes:
+            fields[change.user, change.at].append(change.field)
+        for (user, at), names in fields.items():
+            yield f"{service.name}: {user} changed {', '.join(names)} at {iso_time(at)}"
+
+
+def describe_overwriting(hand_changes: Iterable[str]) -> str:
+    return "\n".join(("changes that were made by hand would be overwritten:", *hand_changes))
+
+
+def describe_lock(stack: str, lock: StackLock) -> str:
+    return f"stack {stack} was locked by {lock.user} at {iso_time(lock.since)}: {lock.reason}"

@@ -1,0 +1,35 @@
+"""Build the explanation that `pyswarm why` prints for a stack: its release, and the services that are not up (pure)."""
+
+from pyswarm.common.rules.releases import describe_hand_changes, describe_lock, describe_release
+from pyswarm.manager.api.explain.explanation import Explanation
+from pyswarm.manager.core.health.assessor import Assessor
+from pyswarm.manager.core.releases.hand_changes import changed_services
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.health import HealthState
+from pyswarm.proto.model.releases import Phase, Stack
+
+
+def explain_stack(snapshot: Snapshot, stack: Stack, *, now: float) -> Explanation:
+    shown = [status for status in stack.history if status.number >= stack.current or not status.is_finished]
+    releases = [describe_release(stack.id, status) for status in reversed(shown)]
+    state, *facts = releases or ["it has no release: its services were created one by one"]
+    remedies = []
+
+    assessor = Assessor(snapshot, now=now)
+    services = sorted(snapshot.services_of_stack(stack.id), key=lambda service: service.spec.name)
+    for service in services:
+        health = assessor.assess(service).health
+        if health.state not in (HealthState.SERVING, HealthState.COMPLETED):
+            facts.append(f"{service.spec.name}: {health.text or health.state}")
+            remedies.append(f"See `pyswarm why {service.spec.name}`.")
+    facts += describe_hand_changes(changed_services(snapshot, stack.id))
+
+    if stack.lock is not None:
+        facts.append(describe_lock(stack.id, stack.lock))
+    if stack.is_releasing:
+        remedies.append(
+            f"`pyswarm stack wait {stack.id}` follows the release, and `pyswarm stack abort {stack.id}` undoes it."
+        )
+    elif shown and shown[-1].phase == Phase.FAILED:
+        remedies.append(f"Deploy it again, or run `pyswarm stack rollback {stack.id}`.")
+    return Explanation("stack", stack.id, stack.id, state, tuple(facts), remedies=tuple(remedies))

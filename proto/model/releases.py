@@ -1,0 +1,251 @@
+"""A stack, its releases, and the progress of the one that is under way. manager/core/releases decides about them."""
+
+from collections.abc import Mapping
+from enum import StrEnum
+
+from msgspec import Struct
+
+from pyswarm.proto.model.logins import Login
+from pyswarm.proto.model.networks import NetworkSpec
+from pyswarm.proto.model.objects import HandChange, UpdateStatus
+from pyswarm.proto.model.spec import ServiceSpec
+
+
+class Phase(StrEnum):
+    WAITING = "waiting"
+    """For a one-time step that is running."""
+    APPLYING = "applying"
+    VERIFYING = "verifying"
+    UNDOING = "undoing"
+
+    SUCCEEDED = "succeeded"
+    UNDONE = "undone"
+    FAILED = "failed"
+    SUPERSEDED = "superseded"
+
+
+class ReleasePolicy(StrEnum):
+    PAUSE = ""
+    """Swarm's, for `stack deploy`: all services change at once, and one that fails stays as it is."""
+    UNDO = "undo"
+    """For `up`: services change in stages, all must serve, and a failure restores what ran before."""
+    FOREGROUND = "foreground"
+    """For `up --exit-code-from`: services change in stages, and the client judges their exits."""
+
+
+class ReleaseOptions(Struct, frozen=True, omit_defaults=True, gc=False):
+    """How a release is carried out. The message in control.proto describes the fields."""
+
+    policy: str = ReleasePolicy.PAUSE.value
+    commit: str = ""
+    timeout_seconds: float = 0.0
+    tolerates_crashes: bool = False
+    reverts_hand_changes: bool = False
+    watched_services: tuple[str, ...] = ()
+    pulling_services: tuple[str, ...] = ()
+    stale_services: tuple[str, ...] = ()
+    stale_volumes: tuple[str, ...] = ()
+    seeded_volumes: tuple[str, ...] = ()
+
+
+class Release(Struct, frozen=True, omit_defaults=True, gc=False, tag="release"):
+    """One version of a whole stack. Its specs name secrets, configs and networks, and are resolved when applied."""
+
+    id: str
+    version: int = 0
+    created_at: float = 0.0
+    updated_at: float = 0.0
+    stack: str = ""
+    number: int = 0
+    services: tuple[ServiceSpec, ...] = ()
+    networks: tuple[NetworkSpec, ...] = ()
+
+
+def release_id(stack: str, number: int) -> str:
+    return f"{stack}/{number}"
+
+
+class ReleaseFailure(Struct, frozen=True, omit_defaults=True, gc=False):
+    """`service` is "" if no single one is to blame. Its tasks that had ended by `since` are not part of the failure."""
+
+    service: str = ""
+    reason: str = ""
+    remedy: str = ""
+    since: float = 0.0
+
+
+class ChangedService(Struct, frozen=True, omit_defaults=True, gc=False):
+    name: str = ""
+    changes: tuple[HandChange, ...] = ()
+
+
+class ReleaseStatus(Struct, frozen=True, omit_defaults=True, gc=False):
+    """One line of a stack's history. The message in releases.proto describes the fields."""
+
+    number: int = 0
+    user: str = ""
+    submitted_at: float = 0.0
+    commit: str = ""
+    action: str = ""
+    phase: str = Phase.WAITING.value
+    stage: int = 0
+    stage_count: int = 0
+    finished_at: float = 0.0
+    failure: ReleaseFailure | None = None
+    note: str = ""
+    warnings: tuple[str, ...] = ()
+    reverted: tuple[ChangedService, ...] = ()
+    has_worked: bool = False
+    replaced_payloads: tuple[str, ...] = ()
+    size_bytes: int = 0
+    completed_services: tuple[str, ...] = ()
+
+    @property
+    def is_finished(self) -> bool:
+        return self.phase in (Phase.SUCCEEDED, Phase.UNDONE, Phase.FAILED, Phase.SUPERSEDED)
+
+
+class SlotExits(Struct, frozen=True, omit_defaults=True, gc=False):
+    slot: int | str = 0
+    spec_version: int = 0
+    count: int = 0
+
+
+class ServiceCheck(Struct, frozen=True, omit_defaults=True, gc=False):
+    """A service that a release waits for, as it was at `since`: a `Goal` whose size does not grow with the tasks.
+
+    Tasks that had started by `exempt_until` need no watching. A service that `is_looping` was in a crash loop, and the
+    release has yet to give it another try.
+    """
+
+    service_id: str = ""
+    name: str = ""
+    since: float = 0.0
+    update_status: UpdateStatus = UpdateStatus()
+    exits: tuple[SlotExits, ...] = ()
+    exempt_until: float = 0.0
+    was_listening: bool = False
+    was_worker: bool = False
+    min_seconds: float = 0.0
+    must_complete: bool = False
+    accepts_paused_update: bool = False
+    is_looping: bool = False
+
+
+class Rollout(Struct, frozen=True, omit_defaults=True, gc=False):
+    """What the leader needs to carry out an unfinished release. Services have their full names."""
+
+    number: int = 0
+    user_id: str = ""
+    options: ReleaseOptions = ReleaseOptions()
+    is_rollback: bool = False
+    services: tuple[str, ...] = ()
+    """Those that it applies. The `kept` ones among them are only started, and keep their deployed spec."""
+    kept: tuple[str, ...] = ()
+    recreated: tuple[str, ...] = ()
+    restarted: tuple[str, ...] = ()
+    removed: tuple[str, ...] = ()
+    networks: tuple[str, ...] = ()
+    removed_networks: tuple[str, ...] = ()
+    logins: Mapping[str, Login] = {}
+    aborted_by: str = ""
+
+    stages: tuple[tuple[str, ...], ...] = ()
+    working: tuple[str, ...] = ()
+    """The services that worked when it began."""
+    steps: tuple[str, ...] = ()
+    """The services that run once, or had ended for good."""
+    changed_nothing: bool = False
+    checks: tuple[ServiceCheck, ...] = ()
+    has_final_checks: bool = False
+    """After its last stage, or its undo, it has looked once more for services that need attention."""
+    undo_at: float = 0.0
+    """It has failed, and its undo begins at this time."""
+    first_merges: tuple[tuple[str, str], ...] = ()
+    """The volumes and subpaths whose first merges its undo takes back."""
+
+
+class FormerService(Struct, frozen=True, omit_defaults=True, gc=False):
+    """A service just before a release changed it. `spec` is None if it did not exist."""
+
+    name: str = ""
+    spec: ServiceSpec | None = None
+    hand_changes: tuple[HandChange, ...] = ()
+    was_working: bool = False
+    is_step: bool = False
+
+
+class Baseline(Struct, frozen=True, omit_defaults=True, gc=False):
+    """The undo log: what ran before the releases that have followed release `number` without succeeding."""
+
+    number: int = 0
+    was_empty: bool = False
+    services: tuple[FormerService, ...] = ()
+    created_networks: tuple[str, ...] = ()
+    removed_networks: tuple[NetworkSpec, ...] = ()
+
+
+class StackLock(Struct, frozen=True, omit_defaults=True, gc=False):
+    user: str = ""
+    reason: str = ""
+    since: float = 0.0
+
+
+class Deployment(Struct, frozen=True, omit_defaults=True, gc=False):
+    """One version of a stack, up to format 7."""
+
+    services: tuple[ServiceSpec, ...] = ()
+    networks: tuple[NetworkSpec, ...] = ()
+    replaced_payloads: tuple[str, ...] = ()
+
+
+class Stack(Struct, frozen=True, omit_defaults=True, gc=False, tag="stack"):
+    """A stack's history. Its id is its name, and service labels define its membership."""
+
+    id: str
+    version: int = 0
+    created_at: float = 0.0
+    updated_at: float = 0.0
+
+    # Up to format 7. The upgrade turns these into releases, and nothing else writes them.
+    services: tuple[ServiceSpec, ...] = ()
+    previous: tuple[ServiceSpec, ...] = ()
+    deploys: int = 1
+    networks: tuple[NetworkSpec, ...] = ()
+    previous_networks: tuple[NetworkSpec, ...] = ()
+    replaced_payloads: tuple[str, ...] = ()
+    earlier: Deployment | None = None
+
+    history: tuple[ReleaseStatus, ...] = ()
+    """Oldest first. Each has a `Release`."""
+    current: int = 0
+    """The last release that has begun and was not undone, or 0."""
+    submitted_version: int = 0
+    """A version of the store that the submission of its newest release came after, plus one."""
+    rollout: Rollout | None = None
+    waiting: Rollout | None = None
+    baseline: Baseline | None = None
+    lock: StackLock | None = None
+
+    def status_of(self, number: int) -> ReleaseStatus | None:
+        return next((status for status in self.history if status.number == number), None)
+
+    @property
+    def is_releasing(self) -> bool:
+        return self.rollout is not None or self.waiting is not None
+
+    @property
+    def former_specs(self) -> tuple[ServiceSpec, ...]:
+        """The specs outside its releases that it may return to."""
+        undone = (former.spec for former in self.baseline.services) if self.baseline else ()
+        return (*filter(None, undone), *(spec for each in self.deployments for spec in each.services))
+
+    @property
+    def deployments(self) -> tuple[Deployment, ...]:
+        """Those that are not releases yet, because an older manager remains."""
+        current = Deployment(self.services, self.networks, self.replaced_payloads)
+        return current, Deployment(self.previous, self.previous_networks), self.earlier or Deployment()
+
+
+def name_of_stack(record: Stack | Release) -> str:
+    return record.id if isinstance(record, Stack) else record.stack

@@ -1,0 +1,149 @@
+"""Who may read, lock and change a stack's releases, and which clients are refused."""
+
+import pytest
+from lib.managers.access_api import OPERATOR, SHOP_OPERATOR, AccessApi, in_stack, stack_request
+from lib.managers.features import released_stack
+from lib.worlds.release_world import with_container
+from msgspec.structs import replace
+
+from pyswarm.common.entropy import SYSTEM_ENTROPY
+from pyswarm.manager.core.operations.cluster_images import is_cluster_only
+from pyswarm.manager.features.releases.progress_board import ProgressBoard
+from pyswarm.manager.features.releases.servicer import ReleasesServicer
+from pyswarm.manager.store.changes import Create
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, PermissionDenied
+from pyswarm.proto.model.objects import ClusterImage
+from pyswarm.proto.model.spec import Mount, ReplicatedMode, ServiceMode
+from pyswarm.proto.model.states import MountType
+from pyswarm.proto.v1 import control_pb2, types_pb2
+from pyswarm.proto.v1 import releases_pb2 as pb
+
+DIGEST = f"sha256:{1:064}"
+
+
+def web(image: str = "registry.test/web:1"):
+    return in_stack("shop_web", image=image)
+
+
+def releases_of(api: AccessApi) -> ReleasesServicer:
+    parts = {"store": api.store, "writer": api.writer, "consensus": api.consensus, "entropy": SYSTEM_ENTROPY}
+    return ReleasesServicer(board=ProgressBoard(), **parts)
+
+
+@pytest.fixture
+async def api() -> AccessApi:
+    api = await AccessApi.start()
+    await api.deploy("shop", web())
+    await api.deploy("shop", web("registry.test/web:2"))
+    return api
+
+
+async def test_the_history_names_the_user_and_the_commit_and_is_hidden_outside_the_scope(api: AccessApi) -> None:
+    api.act_as(SHOP_OPERATOR)
+    await api.deploy("shop", web("registry.test/web:3"), options={"commit": "0123abcd-dirty"})
+    await api.update(replace(web("registry.test/web:3"), mode=ServiceMode(replicated=ReplicatedMode(2))))
+
+    history = await releases_of(api).ListReleases(pb.ListReleasesRequest(stack="shop"), None)
+    assert [(each.user, each.commit) for each in history.releases[1:]] == [("root", ""), ("alice", "0123abcd-dirty")]
+    assert [(each.field, each.user) for each in history.changed_services[0].changes] == [
+        ("mode.replicated.replicas", "alice")
+    ]
+
+    api.act_as(replace(SHOP_OPERATOR, stacks=("blog",)))
+    with pytest.raises(NotFound):
+        await releases_of(api).ListReleases(pb.ListReleasesRequest(stack="shop"), None)
+
+
+@pytest.mark.parametrize("method", ["PlanPromoteStack", "PromoteStack"])
+async def test_a_promotion_needs_both_stacks(api: AccessApi, method: str) -> None:
+    (stack, release) = released_stack("staging", [in_stack("staging_web", image="registry.test/web:3")])
+    await api.writer.write([Create(stack), Create(release)])
+    request = control_pb2.PromoteStackRequest(name="shop", source="staging")
+
+    for stacks in (("shop",), ("staging",)):
+        api.act_as(replace(SHOP_OPERATOR, stacks=stacks))
+        with pytest.raises(NotFound):
+            await getattr(api.control, method)(request, None)
+    api.act_as(replace(SHOP_OPERATOR, stacks=("shop", "staging")))
+    assert "shop_web" in str(await getattr(api.control, method)(request, None))
+
+
+async def test_a_lock_refuses_every_interface_and_lets_only_its_holder_repair(api: AccessApi) -> None:
+    fixed, rollback = web("registry.test/web:fixed"), control_pb2.RollbackStackRequest(name="shop")
+    api.act_as(SHOP_OPERATOR)
+    await releases_of(api).LockStack(pb.LockStackRequest(stack="shop", reason="incident 7"), None)
+
+    refused_for_all = [
+        lambda: api.deploy("shop", fixed),
+        lambda: api.control.PlanStack(stack_request("shop", fixed), None),
+        lambda: api.update(fixed, as_sent=types_pb2.AsSent()),  # Docker's client
+        lambda: api.create(in_stack("shop_new")),
+        lambda: api.remove("shop_web"),
+        lambda: api.control.RemoveStack(control_pb2.RemoveStackRequest(name="shop"), None),
+    ]
+    repairs = [lambda: api.update(fixed), lambda: api.control.RollbackStack(rollback, None)]
+    for user, requests in ((OPERATOR, refused_for_all + repairs), (None, repairs), (SHOP_OPERATOR, refused_for_all)):
+        api.act_as(user)
+        for request in requests:
+            with pytest.raises(FailedPrecondition, match=r"locked by alice at .*: incident 7"):
+                await request()
+    for request in repairs:
+        await request()
+
+    api.act_as(OPERATOR)
+    await releases_of(api).UnlockStack(pb.UnlockStackRequest(stack="shop"), None)
+    await api.deploy("shop", fixed)
+
+
+async def test_the_up_of_the_previous_release_is_refused_before_it_changes_anything(api: AccessApi) -> None:
+    version, request = api.store.view.version, stack_request("shop", web("web:3"), is_staged_by_client=True)
+    for method in (api.control.PlanStack, api.control.ApplyStack):
+        with pytest.raises(FailedPrecondition, match="too old") as raised:
+            await method(request, None)
+        assert "Upgrade" in raised.value.remedy
+    assert api.store.view.version == version
+
+
+@pytest.mark.parametrize("options", [{"policy": "other"}, {"timeout_seconds": float("nan")}, {"commit": "\x1b[2J"}])
+async def test_invalid_options_are_refused(api: AccessApi, options: dict[str, object]) -> None:
+    with pytest.raises(InvalidArgument):
+        await api.deploy("shop", web(), options=options)
+
+
+async def test_a_stack_keeps_an_image_of_another_that_it_was_given(api: AccessApi) -> None:
+    promoted, other = (f"staging_{key}:latest@{DIGEST}" for key in ("web", "admin"))
+    images = (
+        ClusterImage(id, name=id.partition("@")[0], digest=DIGEST, stack="staging", built_on="n1")
+        for id in (promoted, other)
+    )
+    await api.writer.write([Create(image) for image in images])
+    await api.deploy("shop", web(promoted))
+
+    api.act_as(SHOP_OPERATOR)
+    await api.update(replace(web(promoted), labels={**web().labels, "team": "a"}))
+    await api.deploy("shop", web())
+    await api.control.RollbackStack(control_pb2.RollbackStackRequest(name="shop", release=3), None)
+    assert api.service("shop_web").spec.task_template.container_spec.image == promoted
+    with pytest.raises(PermissionDenied, match="not found in your stacks"):
+        await api.deploy("shop", web(other))
+
+
+async def test_no_registry_is_asked_for_a_stacks_own_image_that_is_gone(api: AccessApi) -> None:
+    assert is_cluster_only(api.store.view, f"shop_web:latest@{DIGEST}")
+    assert not is_cluster_only(api.store.view, f"example/shop_web:latest@{DIGEST}")
+
+
+async def test_only_an_operator_of_the_stack_aborts_its_release(api: AccessApi) -> None:
+    request = pb.AbortReleaseRequest(stack="shop")
+    api.act_as(replace(SHOP_OPERATOR, stacks=("blog",)))
+    with pytest.raises(NotFound):
+        await releases_of(api).AbortRelease(request, None)
+    api.act_as(SHOP_OPERATOR)
+    assert (await releases_of(api).AbortRelease(request, None)).number == 2
+
+
+async def test_an_operator_cannot_abort_an_admins_change_of_an_elevated_service(api: AccessApi) -> None:
+    await api.deploy("shop", with_container(web(), mounts=(Mount(MountType.BIND, "/etc", "/host"),)))
+    api.act_as(SHOP_OPERATOR)
+    with pytest.raises(PermissionDenied):
+        await releases_of(api).AbortRelease(pb.AbortReleaseRequest(stack="shop"), None)

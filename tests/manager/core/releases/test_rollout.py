@@ -1,0 +1,261 @@
+"""The leader carries a release out: its stages, its verdict and its undo, beside other deployers and operators."""
+
+import pytest
+from lib.worlds.release_world import ReleaseWorld, project, with_container
+from msgspec.structs import replace
+
+from pyswarm.manager.core.operations.services import remove_service
+from pyswarm.manager.core.operations.stacks import DeployOptions
+from pyswarm.manager.core.releases.operator_requests import abort_release
+from pyswarm.manager.features.releases.alerts import release_alerts
+from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.model.spec import Mount
+from pyswarm.proto.model.states import FailureAction, MountType, TaskState
+
+
+@pytest.fixture
+def world():
+    world = ReleaseWorld()
+    world.broken = {"web:bad", "migrate:bad", "db:bad", "cache:bad"}
+    assert world.up(project(db=1, migrate=1, web=1)).phase == "succeeded"
+    return world
+
+
+def start_migration(world, version, **request):
+    world.submit(project(db=1, migrate=version, web=version), **request)
+    world.lead_for(3)
+    (task,) = world.running("shop_migrate")
+    return task
+
+
+def abort(world, number=0):
+    world.apply(abort_release(world.snapshot, "shop", number, user="alice")[0].changes)
+
+
+def env_of(world):
+    return world.service("shop_web").spec.task_template.container_spec.env
+
+
+def phases(world):
+    return [status.phase for status in world.stack.history[1:]]
+
+
+def test_dependents_change_only_after_the_step_has_completed(world):
+    start_migration(world, 2)
+    assert world.images() == ["db:1", "migrate:2", "web:1"]
+    assert (world.stack.history[-1].phase, world.stack.history[-1].stage_count) == ("applying", 2)
+    assert world.finish().phase == "succeeded"
+    assert world.images() == ["db:1", "migrate:2", "web:2"]
+
+
+def test_a_second_release_waits_for_a_running_step(world):
+    task = start_migration(world, 2)
+    world.submit(project(db=1, migrate=3, web=3))
+    world.lead_for(2)
+    assert phases(world) == ["applying", "waiting"]
+
+    world.finish()
+    assert world.snapshot.task(task.id).state is TaskState.COMPLETE
+    assert phases(world) == ["superseded", "succeeded"]
+    assert world.images() == ["db:1", "migrate:3", "web:3"]
+
+
+def test_a_repeated_request_joins_the_release_under_way(world):
+    start_migration(world, 2)
+    assert world.submit(project(db=1, migrate=2, web=2)) == 0
+
+
+def test_only_the_newest_of_several_waiting_releases_runs(world):
+    start_migration(world, 2)
+    world.submit(project(db=1, migrate=3, web=3))
+    world.up(project(db=1, migrate=4, web=4))
+    assert phases(world) == ["superseded", "superseded", "succeeded"]
+
+
+def test_a_failure_after_half_a_release_returns_to_the_last_whole_one(world):
+    world.submit(project(db=2, migrate=2, web=2))
+    world.lead_for(2)
+    assert world.images() == ["db:2", "migrate:1", "web:1"]
+    status = world.up(project(db=2, migrate=1, web="bad"))
+    assert (status.phase, status.failure.service, world.stack.current) == ("undone", "shop_web", 1)
+    assert world.images() == ["db:1", "migrate:1", "web:1"]
+
+
+@pytest.mark.parametrize("way_back", ["undo", "rollback"])
+def test_going_back_runs_no_step_again(world, way_back):
+    world.up(project(db=1, migrate=2, web="bad" if way_back == "undo" else 2))
+    if way_back == "rollback":
+        assert world.roll_back().phase == "succeeded"
+    assert world.images() == ["db:1", "migrate:2", "web:1"]
+    assert world.service("shop_migrate").job_status.iteration == 2
+
+
+def test_a_step_that_fails_again_leaves_no_half_of_a_release(world):
+    assert world.up(project(db=1, migrate="bad", web=2)).phase == "undone"
+    rerun = DeployOptions(restarted_services=frozenset({"shop_migrate"}))
+    assert world.up(project(db=2, migrate="bad", web=2), options=rerun).phase == "undone"
+    assert world.images() == ["db:1", "migrate:bad", "web:1"]
+
+
+def test_an_undo_after_a_rollback_keeps_the_good_version(world):
+    world.up(project(db=1, migrate=2, web=2))
+    world.roll_back()
+    assert world.up(project(db=1, migrate="bad", web=3)).phase == "undone"
+    assert "web:1" in world.images()
+
+
+def test_a_repair_by_hand_is_overwritten_only_if_asked_and_an_undo_restores_it(world):
+    world.change_by_hand(with_container(world.service("shop_web").spec, env=("POOL=50",)))
+    world.settle()
+    with pytest.raises(FailedPrecondition, match="shop_web: alice changed env POOL at "):
+        world.submit(project(db=1, migrate=1, web=2))
+
+    assert world.up(project(db=1, migrate=1, web="bad"), reverts_hand_changes=True).phase == "undone"
+    assert env_of(world) == ("POOL=50",)
+    with pytest.raises(FailedPrecondition, match="alice"):
+        world.submit(project(db=1, migrate=1, web=2))
+
+    (reverted,) = world.up(project(db=1, migrate=1, web=2), reverts_hand_changes=True).reverted
+    assert (reverted.name, reverted.changes[0].user, env_of(world)) == ("shop_web", "alice", ())
+
+
+def test_a_repair_that_the_file_has_taken_over_is_no_longer_a_change_by_hand(world):
+    *others, web = project(db=1, migrate=1, web=1)
+    world.change_by_hand(with_container(web, env=("POOL=50",)))
+    world.settle()
+    version = world.service("shop_web").spec_version
+
+    world.up([*others, with_container(web, env=("POOL=50",))])
+    assert (world.service("shop_web").hand_changes, world.service("shop_web").spec_version) == ((), version)
+    assert world.up([*others, with_container(web, env=("POOL=60",))]).phase == "succeeded"
+
+
+def test_a_secret_that_was_rolled_back_by_hand_does_not_return_with_an_undo():
+    world = ReleaseWorld()
+    world.broken = {"web:bad"}
+    world.up(project(web=1), key=b"good")
+    world.up(project(web=1), key=b"wrong")
+    world.change_by_hand(world.service("shop_web").spec, rollback=True)
+    world.settle()
+
+    assert world.up(project(web="bad"), key=b"wrong", reverts_hand_changes=True).phase == "undone"
+    assert world.key_of("shop_web") == b"good"
+
+
+def test_a_new_service_that_fails_is_removed_again(world):
+    assert world.up(project(db=1, migrate=1, web=2, cache="bad")).phase == "undone"
+    assert world.images() == ["db:1", "migrate:1", "web:1"]
+
+
+def test_a_service_that_was_already_broken_does_not_block_a_fix_of_the_others():
+    world = ReleaseWorld()
+    world.broken = {"cache:bad", "cache:worse"}
+    assert world.up(project(web=1, cache="bad")).phase == "failed", "a first release has nothing to return to"
+    status = world.up(project(web=2, cache="worse"))
+    assert (status.phase, status.failure.service) == ("failed", "shop_cache")
+    assert "web:2" in world.images()
+
+
+def test_a_restart_that_fails_is_not_undone(world):
+    world.broken.add("web:1")
+    restart = DeployOptions(restarted_services=frozenset({"shop_web"}))
+    assert world.up(project(db=1, migrate=1, web=1), options=restart).phase == "failed"
+
+
+def test_a_crash_after_the_monitor_period_is_undone(world):
+    world.crash_after["cache:1"] = 7.0
+    assert world.up(project(db=1, migrate=1, web=2, cache=1)).phase == "undone"
+    assert "web:1" in world.images()
+
+
+def test_a_timeout_undoes_the_release_and_leaves_a_running_step_alone(world):
+    task = start_migration(world, 2, timeout_seconds=5.0)
+    status = world.finish()
+    assert (status.phase, status.failure.reason[:24]) == ("undone", "it was not up within 5 s")
+    world.settle()
+    assert world.snapshot.task(task.id).state is TaskState.COMPLETE
+
+
+def test_an_abort_stops_the_step_and_lets_the_waiting_release_begin(world):
+    task = start_migration(world, 2)
+    world.submit(project(db=1, migrate=1, web=3))
+    abort(world)
+    world.finish()
+    assert world.snapshot.task(task.id).state is TaskState.SHUTDOWN
+    assert world.stack.history[1].failure.reason == "it was aborted by alice"
+    assert (phases(world)[-1], world.images()) == ("succeeded", ["db:1", "migrate:1", "web:3"])
+
+
+def test_an_aborted_waiting_release_takes_its_secret_back():
+    world = ReleaseWorld()
+    world.up(project(db=1, migrate=1, web=1), key=b"1")
+    world.submit(project(db=1, migrate=2, web=2), key=b"1")
+    world.lead_for(3)
+    world.submit(project(db=1, migrate=3, web=3), key=b"3")
+    abort(world, 3)
+    world.finish()
+    assert (phases(world), world.key_of("shop_web")) == (["succeeded", "failed"], b"1")
+
+
+def test_a_release_whose_service_is_removed_ends_and_raises_an_alert(world):
+    start_migration(world, 2)
+    world.apply(remove_service(world.snapshot, world.service("shop_migrate").id).changes)
+    assert world.finish().failure.reason == "service shop_migrate was removed"
+    (alert,) = release_alerts(world.snapshot, 0)
+    assert "Release 2 of stack shop" in alert.summary
+
+
+def test_a_stage_that_the_managers_refuse_undoes_the_earlier_ones(world):
+    db, migrate, web = project(db=2, migrate=2, web=2)
+    (cache,) = project(cache=1)
+    world.submit([db, migrate, web, replace(cache, depends_on=web.depends_on)])
+    world.create(replace(cache, labels={}))
+    status = world.finish()
+    assert (status.phase, "already exists" in status.failure.reason) == ("undone", True)
+    assert world.images() == ["cache:1", "db:1", "migrate:2", "web:1"]
+
+
+def database(version, action=FailureAction.ROLLBACK):
+    (spec,) = project(db=version)
+    spec = with_container(spec, mounts=(Mount(MountType.VOLUME, "shop_data", "/data"),))
+    return replace(spec, update_config=replace(spec.update_config, failure_action=action))
+
+
+def test_a_new_version_that_is_still_at_work_on_its_data_is_not_replaced_by_the_older_one():
+    world = ReleaseWorld()
+    world.unwell = {"db:2"}
+    world.up([database(1)])
+    status = world.up([database(2)], timeout_seconds=60.0)
+    assert (status.phase, "may have converted its data" in status.note) == ("failed", True)
+    assert [task.state for task in world.tasks("shop_db") if task.is_live] == [TaskState.STARTING]
+
+
+@pytest.mark.parametrize(("action", "images"), [("PAUSE", ["db:2", "web:1"]), ("ROLLBACK", ["db:1", "web:1"])])
+def test_no_undo_starts_the_older_version_of_a_service_that_pauses_on_failure(action, images):
+    world = ReleaseWorld()
+    world.broken = {"web:bad"}
+    world.up([database(1, FailureAction[action]), *project(web=1)])
+    world.up([database(2, FailureAction[action]), *project(web="bad")])
+    assert world.images() == images
+
+
+def test_the_wait_for_a_task_that_stops_slowly_does_not_count_against_the_progress_deadline(monkeypatch):
+    def worker(version):
+        return [with_container(spec, stop_grace_period_seconds=1800.0) for spec in project(worker=version)]
+
+    world = ReleaseWorld()
+    world.up(worker(1))
+    (busy,) = world.running("shop_worker")
+    done_at, agent_step = world.clock.now() + 11 * 60, world._agent_step
+    monkeypatch.setattr(
+        world, "_agent_step", lambda t: (t.id != busy.id or world.clock.now() > done_at) and agent_step(t)
+    )
+
+    status = world.up(worker(2))
+    assert (status.phase, status.finished_at > done_at) == ("succeeded", True)
+
+
+def test_a_change_by_hand_that_has_failed_and_rolled_itself_back_does_not_count(world):
+    world.change_by_hand(with_container(world.service("shop_web").spec, image="web:bad"))
+    world.settle()
+    assert world.up(project(db=1, migrate=1, web=2)).phase == "succeeded"
