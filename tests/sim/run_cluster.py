@@ -6,7 +6,7 @@ One seed in ten, each that ends in 9, overloads the managers; the others have th
 With --node-loss, every seed instead compares the prediction of `pyswarm why --without` with the loss itself.
 With --replicas, it runs two scenarios. In the first, replicas must keep their data, their room and a version that
 works; --history runs it with several history limits, and compares the decisions. In the second, which --defaults runs
-alone, nothing may be lost or done twice under default settings.
+alone, nothing may be lost or done twice under default settings. With --releases, a stack must end as one whole release.
 
 Ends with one line of JSON, and exits with 1 when a seed fails. A failing seed prints the violation, the end of its
 trace and the command that reproduces it.
@@ -26,6 +26,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from lib.cluster_sim.node_loss import simulate_loss
 from lib.cluster_sim.overload import OverloadSimulation
+from lib.cluster_sim.releases import ReleaseSimulation
 from lib.cluster_sim.replicas.defaults.scenario import DefaultsSimulation
 from lib.cluster_sim.replicas.history import compare_history_limits
 from lib.cluster_sim.replicas.scenario import ReplicaSimulation
@@ -45,6 +46,7 @@ SCENARIOS = {
     "node-loss": [simulate_loss],
     "replicas": [partial(simulate, kind=ReplicaSimulation), _simulate_defaults],
     "defaults": [_simulate_defaults],
+    "releases": [partial(simulate, kind=ReleaseSimulation)],
     "history": [compare_history_limits],
 }
 
