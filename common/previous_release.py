@@ -28,7 +28,10 @@ MANAGERS_MAY_LACK_TICKET_KEY: Final = True
 """In a cluster that was created before 0.3.0, they sign image tickets only with the root's key."""
 
 MANAGERS_LACK_RELEASES: Final = True
-"""They refuse `ApplyStackRequest.options`, and store no release, so `stack deploy` follows the services itself."""
+"""They refuse `ApplyStackRequest.options`, and store no release, so `stack deploy` follows the services itself.
+
+While one of them remains, an upgraded leader stores a `stack deploy` as they do.
+"""
 
 
 def managers_ignore_port_labels(labels: Collection[str]) -> bool:

@@ -207,7 +207,7 @@ class Stack(Struct, frozen=True, omit_defaults=True, gc=False, tag="stack"):
     created_at: float = 0.0
     updated_at: float = 0.0
 
-    # Up to format 7. The upgrade turns these into releases, and nothing else writes them.
+    # Up to format 7. The upgrade turns these into releases.
     services: tuple[ServiceSpec, ...] = ()
     previous: tuple[ServiceSpec, ...] = ()
     deploys: int = 1

@@ -10,6 +10,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
+from pyswarm.common import previous_release
 from pyswarm.common.rules.releases import describe_hand_changes, describe_lock, describe_overwriting
 from pyswarm.manager.core.operations.registry_logins import with_service_logins
 from pyswarm.manager.core.operations.stack_payloads import (
@@ -131,6 +132,8 @@ def submit(context: Context, draft: Draft, author: Author) -> Submission:
     """Raises FailedPrecondition if the stack is locked, or if the release would overwrite changes by hand unasked."""
     snapshot, name = context.snapshot, draft.release.stack
     stack = snapshot.stack(name) or Stack(name)
+    if _is_stored_as_deployment(snapshot, draft):
+        return Submission(_deployment_plan(context, draft), draft.changes)
     if (submission := _without_new_release(context, stack, draft)) is not None:
         return submission
     check_may_release(snapshot, draft, author)
@@ -153,16 +156,15 @@ def submit(context: Context, draft: Draft, author: Author) -> Submission:
             changes = plan.changes
 
     changes = [*changes, Create(release), *dropped, *write_stack(snapshot, stack)]
-    if replaced_ids(draft.payloads):
-        changes += prune_replaced(snapshot.with_changes(changes, version=snapshot.version + 1), draft.payloads)
-    plan = Plan(tuple(changes), why=f"release {number} of stack {name} was submitted")
+    plan = Plan(_with_pruning(snapshot, changes, draft), why=f"release {number} of stack {name} was submitted")
     return Submission(plan, _with_written_ids(draft, applied), number)
 
 
 def check_may_release(snapshot: Snapshot, draft: Draft, author: Author) -> None:
     """Raise NotUpgradedYet, or FailedPrecondition if the stack is locked. The lock's holder may still roll it back."""
     stack = snapshot.stack(draft.release.stack) or Stack(draft.release.stack)
-    check_stores_releases(snapshot, stack.id)
+    if not _is_stored_as_deployment(snapshot, draft):
+        check_stores_releases(snapshot, stack.id)
     if stack.lock is not None and not (draft.rollout.is_rollback and stack.lock.user == author.name):
         raise FailedPrecondition(
             describe_lock(stack.id, stack.lock), remedy=f"When that is over, run `pyswarm stack unlock {stack.id}`."
@@ -176,6 +178,37 @@ def check_stores_releases(snapshot: Snapshot, stack: str) -> None:
 
 def reverted_changes(snapshot: Snapshot, draft: Draft) -> list[str]:
     return list(describe_hand_changes(overwritten_changes(snapshot, draft.plan.changes)))
+
+
+def _is_stored_as_deployment(snapshot: Snapshot, draft: Draft) -> bool:
+    """`stack deploy` has no stages and no undo, so it works while a manager of the previous release remains."""
+    is_one_write = draft.rollout.options.policy == ReleasePolicy.PAUSE and not draft.rollout.is_rollback
+    lacks_releases = previous_release.MANAGERS_LACK_RELEASES and not can_store(snapshot, "Release")
+    return lacks_releases and is_one_write and draft.has_changes and not draft.is_one_off
+
+
+def _deployment_plan(context: Context, draft: Draft) -> Plan:
+    """Record the deploy as that release does. The upgrade turns the record into releases."""
+    snapshot, release = context.snapshot, draft.release
+    stack = snapshot.stack(release.stack) or Stack(release.stack, deploys=0)
+    stack = replace(
+        stack,
+        services=release.services,
+        networks=release.networks,
+        previous=stack.services,
+        previous_networks=stack.networks,
+        replaced_payloads=replaced_ids(draft.payloads),
+        deploys=stack.deploys + 1,
+        earlier=None,
+    )
+    plan = _with_logins(context, draft)
+    return replace(plan, changes=_with_pruning(snapshot, [*plan.changes, *write_stack(snapshot, stack)], draft))
+
+
+def _with_pruning(snapshot: Snapshot, changes: Sequence[Change], draft: Draft) -> tuple[Change, ...]:
+    if not replaced_ids(draft.payloads):
+        return tuple(changes)
+    return (*changes, *prune_replaced(snapshot.with_changes(changes, version=snapshot.version + 1), draft.payloads))
 
 
 def _without_new_release(context: Context, stack: Stack, draft: Draft) -> Submission | None:

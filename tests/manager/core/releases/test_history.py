@@ -18,7 +18,7 @@ from pyswarm.manager.store.changes import Create, Delete, Update
 from pyswarm.manager.store.formats import PREVIOUS_FORMAT, NotUpgradedYet
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, NotFound, OutOfSequence
-from pyswarm.proto.model.releases import Release, Stack
+from pyswarm.proto.model.releases import Release, ReleasePolicy, Stack
 from pyswarm.proto.model.spec import ReplicatedMode, ServiceMode
 
 
@@ -231,3 +231,17 @@ def test_a_stack_of_the_previous_release_keeps_its_rollback_target_and_restarts_
     world.up(project(web=2), key=b"2")
     assert [task.id for task in world.running("shop_web")] == [task.id for task in tasks]
     assert (rolled_back(world), world.key_of("shop_web")) == (["web:1"], b"1")
+
+
+def test_stack_deploy_works_during_the_upgrade_and_can_be_rolled_back_after_it(world):
+    world.up(project(web=1), key=b"1")
+    world.up(project(web=2), key=b"2")
+    as_in_format_7(world)
+
+    world.submit(project(web=3), key=b"3", policy=ReleasePolicy.PAUSE.value)
+    world.run_for(60)
+    assert (world.images(), world.key_of("shop_web"), world.stack.history) == (["web:3"], b"3", ())
+
+    world.snapshot = migrated(world.snapshot)
+    assert [status.number for status in world.stack.history] == [7, 8]
+    assert (rolled_back(world), world.key_of("shop_web")) == (["web:2"], b"2")
