@@ -135,10 +135,13 @@ def test_a_viewers_run_is_refused_and_stops_nothing(cluster: Cluster, developer:
     assert ("viewer" in error, "compose stop" in error, running(developer)) == (True, False, ["web"])
 
 
-def test_wait_fails_if_an_undone_deploy_has_left_the_previous_tests(developer: Developer) -> None:
+def test_wait_never_passes_off_the_previous_tests_as_the_new_ones(developer: Developer) -> None:
     write(developer, tests=script("exit 0"))
     developer.ok("up")
     assert "previous version" not in developer.run("compose", "wait", "tests").stderr
     write(developer, tests=script("exit 4"))
     developer.fails("up")
+    assert developer.run("compose", "wait", "tests").returncode == 4  # the undo runs no job again
+
+    developer.ok("service", "rollback", "-d", f"{developer.name}_tests")
     assert "previous version" in developer.fails("compose", "wait", "tests")
