@@ -1,9 +1,6 @@
 """The part of the cluster that a scoped user sees: a filtered snapshot, and a filter for events (pure).
 
 Read methods run unchanged on the filtered snapshot, so other stacks are "not found" and match no prefix. It is built
-from pyswarm.proto.model.releases import Release
-from pyswarm.proto.model.releases import Release
-from pyswarm.proto.model.releases import Release
 from the objects that are known to be visible: a new kind is absent until it is added here.
 """
 
