@@ -16,6 +16,7 @@ from pyswarm.manager.core.tasks.managed_objects import check_unmanaged
 from pyswarm.manager.store.changes import Change, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import STACK_LABEL, Config, Secret
+from pyswarm.proto.model.releases import Baseline
 
 
 def authorize(rights: Rights, snapshot: Snapshot, changes: Sequence[Change]) -> None:
@@ -54,6 +55,22 @@ def check_may_compare(rights: Rights, snapshot: Snapshot, secrets: Iterable[Secr
             changes.append(Update(secret))
     if changes:
         authorize(rights, snapshot, changes)
+
+
+def check_may_force_undo(rights: Rights, snapshot: Snapshot, baseline: Baseline | None) -> None:
+    """Raise PermissionDenied if an undo would restore a spec that the caller may not write. The leader writes it."""
+    if rights.is_admin or baseline is None:
+        return
+    rules = ServiceRules(rights, snapshot)
+    specs = (former.spec for former in baseline.services if former.spec is not None)
+    raise_refusals(
+        cause._replace(
+            message=f"an undo of the release under way would restore a spec in which {cause.message}",
+            remedy="Wait until that release has finished, or ask an admin.",
+        )
+        for spec in specs
+        for cause in rules.restrictions(spec)[:1]
+    )
 
 
 def check_may_write_volume(rights: Rights, snapshot: Snapshot, name: str) -> None:

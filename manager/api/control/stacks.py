@@ -17,7 +17,13 @@ from pyswarm.common.specs.quotas import default_warnings
 from pyswarm.common.validation.network import validate_network
 from pyswarm.common.validation.route_inheritance import check_keeps_inheritance
 from pyswarm.common.validation.specs import validate_service_spec
-from pyswarm.manager.api.access.checks import authorize, check_may_compare, check_request, check_stack_request
+from pyswarm.manager.api.access.checks import (
+    authorize,
+    check_may_compare,
+    check_may_force_undo,
+    check_request,
+    check_stack_request,
+)
 from pyswarm.manager.api.access.managed_objects import check_callers_changes
 from pyswarm.manager.api.access.quotas import check_quotas
 from pyswarm.manager.api.access.rights import Rights
@@ -255,6 +261,18 @@ def _authorize_draft(snapshot: Snapshot, draft: Draft) -> None:
     authorize(caller_rights(), snapshot, draft.plan.changes)
     check_callers_changes(snapshot, draft.plan.changes)
     check_quotas(snapshot, draft.plan.changes)
+    if draft.rollout.options.policy == ReleasePolicy.UNDO:
+        _check_may_supersede(snapshot, draft.release.stack)
+
+
+def _check_may_supersede(snapshot: Snapshot, name: str) -> None:
+    """A release's undo also takes back the one that it supersedes, and the caller can make a release fail."""
+    stack, user = snapshot.stack(name), current_user()
+    if stack is None or stack.rollout is None or user is None:
+        return
+    was_checked = stack.rollout.user_id == user.id and stack.rollout.options.policy == ReleasePolicy.UNDO
+    if not was_checked:
+        check_may_force_undo(caller_rights(), snapshot, stack.baseline)
 
 
 def _check_client(request: pb.ApplyStackRequest, specs: Sequence[ServiceSpec]) -> None:

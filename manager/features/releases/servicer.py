@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Any, Final, Unpack
 
 from pyswarm.common.rules.convergence.model import ServiceProgress
-from pyswarm.manager.api.access.checks import authorize
+from pyswarm.manager.api.access.checks import authorize, check_may_force_undo
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.caller import caller_name, caller_rights, if_visible, in_callers_thread
 from pyswarm.manager.api.servicer import StoreAccess, StoreServicer
@@ -109,6 +109,7 @@ def _check_may_undo(snapshot: Snapshot, stack: Stack) -> None:
     services = (snapshot.service_by_name(former.name) for former in (stack.baseline.services if stack.baseline else ()))
     removals = [Delete("service", service.id) for service in services if service is not None]
     authorize(caller_rights(), snapshot, removals)
+    check_may_force_undo(caller_rights(), snapshot, stack.baseline)
 
 
 def _history(snapshot: Snapshot, name: str) -> pb.StackHistory:

@@ -147,3 +147,15 @@ async def test_an_operator_cannot_abort_an_admins_change_of_an_elevated_service(
     api.act_as(SHOP_OPERATOR)
     with pytest.raises(PermissionDenied):
         await releases_of(api).AbortRelease(pb.AbortReleaseRequest(stack="shop"), None)
+
+
+async def test_an_operator_cannot_force_an_undo_that_restores_an_elevated_service() -> None:
+    api = await AccessApi.start()
+    await api.deploy("shop", with_container(web(), mounts=(Mount(MountType.BIND, "/etc", "/host"),)))
+    await api.deploy("shop", web())
+
+    api.act_as(SHOP_OPERATOR)
+    with pytest.raises(PermissionDenied, match="undo"):
+        await releases_of(api).AbortRelease(pb.AbortReleaseRequest(stack="shop"), None)
+    with pytest.raises(PermissionDenied, match="undo"):
+        await api.deploy("shop", web(), in_stack("shop_new"), options={"policy": "undo"})
