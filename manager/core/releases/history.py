@@ -46,6 +46,12 @@ def with_status(stack: Stack, number: int, **fields: object) -> Stack:
     return replace(stack, history=tuple(history))
 
 
+def with_replaced_payloads(stack: Stack, ids: Sequence[str]) -> Stack:
+    """The newest release notes them, whichever has replaced them, so that the history has them in their order."""
+    newest = stack.history[-1]
+    return with_status(stack, newest.number, replaced_payloads=(*newest.replaced_payloads, *ids))
+
+
 def check_unchanged_since(snapshot: Snapshot, name: str, version: int) -> None:
     """Raise OutOfSequence if a release was submitted after this version of the store, unless it is 0."""
     stack = snapshot.stack(name)
@@ -98,8 +104,17 @@ def without_old_releases(snapshot: Snapshot, stack: Stack) -> tuple[Stack, list[
     needed.update(each.number for each in (stack.baseline, stack.rollout) if each is not None)
     dropped = {status.number for status in old} - needed
 
-    history = tuple(status for status in stack.history if status.number not in dropped)
-    return replace(stack, history=history), [Delete("release", release_id(stack.id, n)) for n in sorted(dropped)]
+    history: list[ReleaseStatus] = []
+    inherited: list[str] = []
+    for status in stack.history:
+        if status.number not in dropped:
+            history.append(replace(status, replaced_payloads=(*inherited, *status.replaced_payloads)))
+            inherited = []
+        elif history and status.has_worked:
+            inherited += status.replaced_payloads  # a rollback to an older release that stays restores them
+
+    deletes: list[Change] = [Delete("release", release_id(stack.id, number)) for number in sorted(dropped)]
+    return replace(stack, history=tuple(history)), deletes
 
 
 def write_stack(snapshot: Snapshot, stack: Stack) -> Sequence[Change]:

@@ -40,7 +40,7 @@ def draft_promotion(context: Context, name: str, source: Release, *, reverts_han
             remedy="A promotion matches services by their keys in the Compose file. Deploy the same file to both.",
         )
 
-    # A service whose images are the same stays as it runs, with any changes by hand.
+    # A service that the source lacks, or whose images are the same, stays as it runs, with any changes by hand.
     promoted = [_with_images_of(spec, sources[key]) if key in sources else spec for key, spec in specs.items()]
     deployed = {service.spec.name: service.spec for service in snapshot.services_of_stack(name)}
     promoted = [spec for spec in promoted if spec.name in deployed]
@@ -49,6 +49,7 @@ def draft_promotion(context: Context, name: str, source: Release, *, reverts_han
         for spec in promoted
         if has_same_images(spec, deployed[spec.name]) and spec == specs[spec.name.removeprefix(f"{name}_")]
     }
+    same |= {spec.name for key, spec in specs.items() if key not in sources and spec.name in deployed}
     changed = [spec for spec in promoted if spec.name not in same]
 
     options = ReleaseOptions(

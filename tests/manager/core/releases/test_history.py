@@ -167,6 +167,14 @@ def test_the_current_release_and_the_rollback_target_outlast_any_number_of_failu
     assert rolled_back(world) == ["web:1"]
 
 
+def test_a_rollback_target_keeps_its_secret_when_the_release_that_replaced_it_is_dropped(world):
+    world.up(project(web=1), key=b"1")
+    (web,) = project(web=2)
+    for replicas in range(1, RELEASES_KEPT + 3):
+        world.up([replace(web, mode=ServiceMode(replicated=ReplicatedMode(replicas)))], key=b"2")
+    assert (rolled_back(world), world.key_of("shop_web")) == (["web:1"], b"1")
+
+
 def test_a_diff_names_what_has_changed_without_values(world):
     def diff(old, new):
         return [tuple(each) for each in compare(world.snapshot, world.stack, old=old, new=new, redact=lambda s: s)]
@@ -197,6 +205,7 @@ def test_a_promotion_takes_only_the_images_of_a_release_that_has_succeeded(world
         return draft_promotion(context, "shop", release, reverts_hand_changes=False)
 
     world.up(project(db=1, web=1, cache=1))
+    world.change_by_hand(project(cache="repaired")[0])
     draft = promote("succeeded")
     assert draft.release.services == tuple(project(db=1, web=2, cache=1))
     assert (draft.rollout.services, draft.rollout.options.commit) == (("shop_web",), "abcd")
