@@ -149,6 +149,8 @@ class Rollout(Struct, frozen=True, omit_defaults=True, gc=False):
     removed_networks: tuple[str, ...] = ()
     logins: Mapping[str, Login] = {}
     aborted_by: str = ""
+    undone_payloads: tuple[str, ...] = ()
+    """The versions of secrets and configs that another release's undo has replaced while this one waited."""
 
     stages: tuple[tuple[str, ...], ...] = ()
     working: tuple[str, ...] = ()
@@ -173,6 +175,7 @@ class FormerService(Struct, frozen=True, omit_defaults=True, gc=False):
     hand_changes: tuple[HandChange, ...] = ()
     was_working: bool = False
     is_step: bool = False
+    spec_version: int = 0
 
 
 class Baseline(Struct, frozen=True, omit_defaults=True, gc=False):

@@ -145,8 +145,14 @@ def _with_folder_volumes(spec: ServiceSpec, deployed: ServiceSpec) -> ServiceSpe
 def _former(snapshot: Snapshot, name: str, service: Service | None, rollout: Rollout) -> FormerService:
     if service is None:
         return FormerService(name, is_step=name in rollout.steps)
-    spec = deployed_spec(snapshot, service)
-    return FormerService(name, spec, service.hand_changes, name in rollout.working, name in rollout.steps)
+    return FormerService(
+        name,
+        deployed_spec(snapshot, service),
+        service.hand_changes,
+        was_working=name in rollout.working,
+        is_step=name in rollout.steps,
+        spec_version=service.spec_version,
+    )
 
 
 def _was_repaired(snapshot: Snapshot, service: Service | None) -> bool:

@@ -4,6 +4,7 @@ Nothing shows whether a program has changed its files' format. Two signs count: 
 author has said with `failure_action: pause` that the previous version must not start by itself.
 """
 
+from pyswarm.common.rules.convergence.watch import is_checked, is_listening
 from pyswarm.common.rules.storage.mount_claims import writes_data
 from pyswarm.common.rules.tasks.restart_tracker import tracker_of
 from pyswarm.manager.store.snapshot import Snapshot
@@ -18,16 +19,27 @@ def converting_services(snapshot: Snapshot, baseline: Baseline) -> frozenset[str
     return frozenset(
         service.spec.name
         for service in _with_new_image_on_data(snapshot, baseline)
-        if any(task.is_live and _is_first_attempt(task) for task in _started_tasks(snapshot, service))
+        if _first_attempts(snapshot, service)
+    )
+
+
+def starting_services(snapshot: Snapshot, baseline: Baseline) -> frozenset[str]:
+    """Return the converting services with a task that has neither passed a check nor opened a port."""
+    return frozenset(
+        service.spec.name
+        for service in _with_new_image_on_data(snapshot, baseline)
+        if not all(_has_come_up(service, task) for task in _first_attempts(snapshot, service))
     )
 
 
 def pinned_services(snapshot: Snapshot, baseline: Baseline) -> frozenset[str]:
     """Return the services that must not go back by themselves, because a new image has started on their data."""
+    former_versions = {former.name: former.spec_version for former in baseline.services}
     return frozenset(
         service.spec.name
         for service in _with_new_image_on_data(snapshot, baseline)
-        if service.spec.update_config.failure_action is FailureAction.PAUSE and _started_tasks(snapshot, service)
+        if service.spec.update_config.failure_action is FailureAction.PAUSE
+        if _started_tasks(snapshot, service, since_version=former_versions[service.spec.name] + 1)
     )
 
 
@@ -48,16 +60,20 @@ def _with_new_image_on_data(snapshot: Snapshot, baseline: Baseline) -> list[Serv
     return services
 
 
-def _started_tasks(snapshot: Snapshot, service: Service) -> list[Task]:
-    current = (task for task in snapshot.tasks_of_service(service.id) if task.spec_version == service.spec_version)
-    return [
-        task for task in current if TaskState.STARTING <= task.state <= TaskState.RUNNING or _has_ended_by_itself(task)
-    ]
+def _first_attempts(snapshot: Snapshot, service: Service) -> list[Task]:
+    tasks = _started_tasks(snapshot, service, since_version=service.spec_version)
+    return [task for task in tasks if task.is_live and not tracker_of(task).restarts]
 
 
-def _is_first_attempt(task: Task) -> bool:
-    return not tracker_of(task).restarts
+def _started_tasks(snapshot: Snapshot, service: Service, *, since_version: int) -> list[Task]:
+    tasks = snapshot.tasks_of_service(service.id)
+    return [task for task in tasks if task.spec_version >= since_version and _has_started(task)]
 
 
-def _has_ended_by_itself(task: Task) -> bool:
-    return task.state in (TaskState.FAILED, TaskState.COMPLETE)
+def _has_started(task: Task) -> bool:
+    has_ended_by_itself = task.state in (TaskState.FAILED, TaskState.COMPLETE)
+    return TaskState.STARTING <= task.state <= TaskState.RUNNING or has_ended_by_itself or task.status.running_at > 0
+
+
+def _has_come_up(service: Service, task: Task) -> bool:
+    return task.state is TaskState.RUNNING and (is_checked(service, task) or is_listening([task]))

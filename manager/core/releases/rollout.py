@@ -15,7 +15,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.common.rules.convergence.failures import rollback_advice
-from pyswarm.common.rules.convergence.model import ServiceProgress
+from pyswarm.common.rules.convergence.model import Convergence, ServiceProgress
 from pyswarm.common.rules.storage.persistence import is_persistent
 from pyswarm.common.rules.tasks.renewal import stale_files_remedy, was_only_renewed
 from pyswarm.common.specs.start_dependencies import with_dependencies
@@ -25,9 +25,16 @@ from pyswarm.manager.core.operations.stacks import plan_edit
 from pyswarm.manager.core.releases import transitions
 from pyswarm.manager.core.releases.baseline import undo_edit, undoable_services
 from pyswarm.manager.core.releases.checks import Judgement, Patience, Stopwatches, judge
-from pyswarm.manager.core.releases.conversions import converting_services, pinned_services
+from pyswarm.manager.core.releases.conversions import converting_services, pinned_services, starting_services
 from pyswarm.manager.core.releases.folders import FolderAnswers, FolderRequest, repair_folders, undo_requests
-from pyswarm.manager.core.releases.history import require_release, status_of, with_status, write_stack
+from pyswarm.manager.core.releases.history import (
+    replaced_since,
+    require_release,
+    status_of,
+    with_replaced_payloads,
+    with_status,
+    write_stack,
+)
 from pyswarm.manager.core.releases.seeds import drop_used_seeds
 from pyswarm.manager.core.releases.transitions import Context
 from pyswarm.manager.store.changes import Change, NewId, Plan
@@ -92,7 +99,8 @@ def _end_wait(context: Context, stack: Stack, waiting: Rollout) -> Step | None:
     """Begin the waiting release, or give it up. Return None while it has to wait."""
     snapshot, deadline = context.snapshot, _deadline(stack, waiting)
     release = require_release(snapshot, stack.id, waiting.number)
-    edit = transitions.edit_of(snapshot, waiting, release, waiting.services)
+    payloads = restore_payloads(snapshot, waiting.undone_payloads, new_id=context.new_id)
+    edit = replace(transitions.edit_of(snapshot, waiting, release, waiting.services), payloads=payloads)
 
     if waiting.aborted_by:
         return _give_up_waiting(context, stack, waiting, _abort_failure(waiting))
@@ -103,7 +111,9 @@ def _end_wait(context: Context, stack: Stack, waiting: Rollout) -> Step | None:
 
     step_name = transitions.running_step(snapshot, stack, changes)
     if not step_name:
-        return _write(snapshot, transitions.begin(context, stack, release, changes), f"{waiting.number} has begun")
+        stack = with_replaced_payloads(transitions.begin(context, stack, release, changes), replaced_ids(payloads))
+        rotations = [change for payload in payloads for change in payload.changes]
+        return _write(snapshot, stack, f"{waiting.number} has begun", rotations)
     if deadline is not None and context.now >= deadline:
         reason = f"{step_name} was still running after {waiting.options.timeout_seconds:g} s"
         return _give_up_waiting(context, stack, waiting, ReleaseFailure(reason=reason, remedy="Raise --wait-timeout."))
@@ -111,16 +121,15 @@ def _end_wait(context: Context, stack: Stack, waiting: Rollout) -> Step | None:
 
 
 def _give_up_waiting(context: Context, stack: Stack, waiting: Rollout, failure: ReleaseFailure) -> Step:
-    replaced = status_of(stack, waiting.number).replaced_payloads
-    restored = restore_payloads(context.snapshot, replaced, new_id=context.new_id)
+    """Its secrets and configs are stored already, as are those of the waiting releases that it has superseded."""
+    restored = restore_payloads(context.snapshot, replaced_since(stack, stack.current), new_id=context.new_id)
     stack = with_status(
-        replace(stack, waiting=None),
+        with_replaced_payloads(replace(stack, waiting=None), replaced_ids(restored)),
         waiting.number,
         phase=Phase.FAILED.value,
         finished_at=context.now,
         failure=failure,
         note="It has changed no service.",
-        replaced_payloads=(*replaced, *replaced_ids(restored)),
     )
     changes = [change for step in restored for change in step.changes]
     return _write(context.snapshot, stack, f"{waiting.number} was given up", changes)
@@ -157,7 +166,7 @@ class _Advance:
         if not is_undoing and self._rollout.undo_at and self._status.failure is not None:
             if self._context.now < self._rollout.undo_at:
                 return Step(plan=Plan(recheck_at=self._rollout.undo_at))
-            return self._undo(self._status.failure)
+            return self._undo_unless_pinned(self._status.failure)
         if not is_undoing and (failure := self._interference()) is not None:
             return self._fail(failure)
 
@@ -197,7 +206,7 @@ class _Advance:
 
     def _continue(self, judgement: Judgement) -> Step:
         if judgement.failure is not None:
-            return self._on_failure(judgement.failure, is_timeout=judgement.is_timeout)
+            return self._on_failure(judgement.failure, judgement)
         if judgement.retries:
             stack, changes = transitions.retry_crash_loops(self._context, self._stack, judgement.retries)
             return self._write(stack, "tries its crash loops again", changes)
@@ -223,10 +232,10 @@ class _Advance:
             self._authorize(self._snapshot, self._rollout, plan.changes)
         except SwarmError as error:
             failure = ReleaseFailure(reason=error.message, remedy=error.remedy)
-            return self._undo(failure) if self._undoes_failures else self._fail(failure)
+            return self._undo_unless_pinned(failure) if self._undoes_failures else self._fail(failure)
         return self._write(stack, f"applies stage {self._status.stage + 1}", plan.changes)
 
-    def _on_failure(self, failure: ReleaseFailure, *, is_timeout: bool) -> Step:
+    def _on_failure(self, failure: ReleaseFailure, judgement: Judgement) -> Step:
         """Before the last stage, any failure is undone: the stack would otherwise stay between two releases."""
         name = failure.service
         without_advice = replace(failure, remedy=failure.remedy.removesuffix(rollback_advice(name)).rstrip())
@@ -234,15 +243,30 @@ class _Advance:
             converting = converting_services(self._snapshot, self._baseline) & {name}
             if converted := converting | pinned_services(self._snapshot, self._baseline):
                 return self._keep_for_data(without_advice, sorted(converted))
+            if (step := self._await_conversions(without_advice, judgement)) is not None:
+                return step
             if any(former.name == name and former.spec is None for former in self._baseline.services):
                 return self._announce_undo(without_advice)
-            return self._undo(without_advice, stopped_steps=() if is_timeout else (name,))
+            return self._undo(without_advice, stopped_steps=() if judgement.is_timeout else (name,))
 
         is_changed = any(former.name == name for former in self._baseline.services)
         if self._rollout.options.policy == ReleasePolicy.UNDO and name not in self._rollout.working:
             failure = self._with_stale_files_advice(without_advice)  # the previous version did not work either
         was_broken = not is_changed and name not in self._rollout.working
         return self._fail(failure, has_worked=was_broken and not self._stages_left)
+
+    def _await_conversions(self, failure: ReleaseFailure, judgement: Judgement) -> Step | None:
+        """Put off an undo that would kill another service while it converts its data. None if there is no such one."""
+        starting = starting_services(self._snapshot, self._baseline)
+        unfinished = [p for p in judgement.progress if p.name in starting and p.outcome is not Convergence.CONVERGED]
+        if not unfinished:
+            return None
+
+        deadline = _deadline(self._stack, self._rollout)
+        is_overdue = deadline is not None and self._context.now >= deadline
+        if is_overdue or any(progress.outcome is Convergence.FAILED for progress in unfinished):
+            return self._keep_for_data(failure, sorted(progress.name for progress in unfinished))
+        return Step(plan=Plan(recheck_at=judgement.recheck_at))
 
     def _with_stale_files_advice(self, failure: ReleaseFailure) -> ReleaseFailure:
         """Advise a recreation if a service that was crashing has failed again with the same files."""
@@ -263,9 +287,18 @@ class _Advance:
             return self._fail(
                 self._status.failure or failure, note=f"Its undo was aborted by {self._rollout.aborted_by}."
             )
-        if self._baseline.was_empty or self._rollout.options.policy == ReleasePolicy.FOREGROUND:
+        if self._rollout.options.policy == ReleasePolicy.FOREGROUND:
             return self._fail(failure)
-        return self._undo(failure, stopped_steps=[former.name for former in self._baseline.services])
+
+        steps = [former.name for former in self._baseline.services if former.is_step]
+        if self._baseline.was_empty:
+            return self._fail(failure, transitions.stop_steps(self._snapshot, self._stack.id, steps))
+        return self._undo(failure, stopped_steps=steps)
+
+    def _undo_unless_pinned(self, failure: ReleaseFailure) -> Step:
+        if pinned := pinned_services(self._snapshot, self._baseline):
+            return self._keep_for_data(failure, sorted(pinned))
+        return self._undo(failure)
 
     def _keep_for_data(self, failure: ReleaseFailure, services: Sequence[str]) -> Step:
         """The undo log goes too, or the failure of a later release would bring the older version back after all."""
@@ -323,9 +356,9 @@ class _Advance:
             note += f" The previous version of {', '.join(steps)} was not run again."
         return note
 
-    def _fail(self, failure: ReleaseFailure, **fields: object) -> Step:
+    def _fail(self, failure: ReleaseFailure, changes: Sequence[Change] = (), **fields: object) -> Step:
         stack = transitions.finish(self._context, self._stack, Phase.FAILED, failure=failure, **fields)
-        return self._write(stack, f"has failed: {failure.reason}")
+        return self._write(stack, f"has failed: {failure.reason}", changes)
 
     def _unanswered(self, requests: Sequence[FolderRequest]) -> list[FolderRequest]:
         return [request for request in dict.fromkeys(requests) if request not in self._answers]

@@ -26,7 +26,7 @@ from pyswarm.manager.core.releases.checks import check_of, states_of
 from pyswarm.manager.core.releases.deployed_specs import deployed_spec
 from pyswarm.manager.core.releases.folders import FolderRequest, order_requests, undo_requests
 from pyswarm.manager.core.releases.hand_changes import overwritten_changes
-from pyswarm.manager.core.releases.history import status_of, with_status
+from pyswarm.manager.core.releases.history import status_of, with_replaced_payloads, with_status
 from pyswarm.manager.core.releases.stages import stages_of
 from pyswarm.manager.store.changes import Change, NewId, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
@@ -228,12 +228,7 @@ def begin_undo(
     plan, changes = plan_edit(snapshot, edit, new_id=context.new_id, hooks=context.hooks)
 
     steps = {former.name for former in stack.baseline.services if former.is_step}
-    stops = [
-        Update(replace(service, is_stopped=True))
-        for service in snapshot.services_of_stack(stack.id)
-        if service.spec.name in steps.intersection(stopped_steps).difference(edit.removed)
-        if any(task.is_live for task in snapshot.tasks_of_service(service.id))
-    ]
+    stops = stop_steps(snapshot, stack.id, steps.intersection(stopped_steps).difference(edit.removed))
 
     # The managers may have rolled a service back already, so one that the undo leaves unchanged is checked too.
     was_broken = {f.name for f in stack.baseline.services if f.spec is not None and not f.was_working}
@@ -251,10 +246,22 @@ def begin_undo(
         changed_nothing=False,
         first_merges=tuple(sorted(_undone_first_merges(snapshot, edit, skipped=steps, baseline=stack.baseline))),
     )
-    replaced = (*status_of(stack, rollout.number).replaced_payloads, *replaced_ids(edit.payloads))
-    stack = replace(stack, rollout=rollout, current=stack.baseline.number)
-    stack = with_status(stack, rollout.number, phase=Phase.UNDOING.value, failure=failure, replaced_payloads=replaced)
-    return stack, [*plan.changes, *stops]
+    replaced = replaced_ids(edit.payloads)
+    waiting = None if stack.waiting is None else replace(stack.waiting, undone_payloads=replaced)
+    stack = replace(stack, rollout=rollout, waiting=waiting, current=stack.baseline.number)
+
+    reverted = (*status_of(stack, rollout.number).reverted, *overwritten_changes(snapshot, plan.changes))
+    stack = with_status(stack, rollout.number, phase=Phase.UNDOING.value, failure=failure, reverted=reverted)
+    return with_replaced_payloads(stack, replaced), [*plan.changes, *stops]
+
+
+def stop_steps(snapshot: Snapshot, stack: str, steps: Collection[str]) -> list[Change]:
+    """Stop those that still run or retry."""
+    return [
+        Update(replace(service, is_stopped=True))
+        for service in snapshot.services_of_stack(stack)
+        if service.spec.name in steps and any(task.is_live for task in snapshot.tasks_of_service(service.id))
+    ]
 
 
 def restart_for_files(context: Context, stack: Stack, services: Sequence[Service]) -> tuple[Stack, list[Change]]:
@@ -264,9 +271,10 @@ def restart_for_files(context: Context, stack: Stack, services: Sequence[Service
 
 
 def finish(context: Context, stack: Stack, phase: Phase, **fields: object) -> Stack:
-    """`fields` are those of the release's status. Only a release that has failed as it stands keeps the undo log."""
+    """`fields` are those of the release's status. Only a deploy that has failed as it stands keeps the undo log."""
     number = _rollout(stack).number
-    keeps_baseline = phase is Phase.FAILED and status_of(stack, number).phase != Phase.UNDOING
+    has_failed_as_it_stands = phase is Phase.FAILED and status_of(stack, number).phase != Phase.UNDOING
+    keeps_baseline = has_failed_as_it_stands and not _has_rolled_back(stack)
     completed = tuple(sorted(name for name, state in context.states(stack.id).items() if state.has_completed))
     stack = replace(stack, rollout=None, baseline=stack.baseline if keeps_baseline else None)
     return with_status(
@@ -282,11 +290,19 @@ def _rollout(stack: Stack) -> Rollout:
 def _baseline(stack: Stack, states: dict[str, ServiceState]) -> Baseline:
     """Continue the undo log of a release that is unfinished, or has failed in the middle of an update."""
     baseline = stack.baseline
-    if baseline is not None and not baseline.was_empty:
+    if baseline is not None and not baseline.was_empty and not _has_rolled_back(stack):
         is_mid_update = any(f.name in states and states[f.name].has_unfinished_update for f in baseline.services)
         if stack.rollout is not None or is_mid_update:
             return baseline
     return Baseline(number=stack.current, was_empty=not states)
+
+
+def _has_rolled_back(stack: Stack) -> bool:
+    """Whether the undo log holds what a rollback has removed, which no later release may bring back."""
+    if stack.rollout is None or not stack.rollout.is_rollback:
+        return False
+    status = status_of(stack, stack.rollout.number)
+    return status.stage > 0 and status.phase != Phase.UNDOING
 
 
 def _is_worth_restoring(state: ServiceState) -> bool:

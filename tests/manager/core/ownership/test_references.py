@@ -50,7 +50,8 @@ WITHOUT_NEED = {
     "records about a volume, which volume_owners.py reads": """
         DataLocation.name_on_node ManagedVolume.name Storage.name VolumeHome.volumes VolumeHome.written_volumes""",
     "they repeat another reference of the same object": """
-        Identity.addresses OperationVolume.volume_id ReplicaVolume.source VirtualAddress.network_id""",
+        Identity.addresses OperationVolume.volume_id ReplicaVolume.source Rollout.undone_payloads
+        VirtualAddress.network_id""",
     "`restore --as` reads only the original's backups": "OperationVolume.source_volume_id",
     "a release's own networks and volumes, which its specs name too": """
         Baseline.created_networks ReleaseOptions.seeded_volumes ReleaseOptions.stale_volumes Rollout.first_merges

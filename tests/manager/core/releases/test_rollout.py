@@ -1,6 +1,7 @@
 """The leader carries a release out: its stages, its verdict and its undo, beside other deployers and operators."""
 
 import pytest
+from lib.managers.features import rollback_stack
 from lib.worlds.release_world import ReleaseWorld, project, with_container
 from msgspec.structs import replace
 
@@ -259,3 +260,87 @@ def test_a_change_by_hand_that_has_failed_and_rolled_itself_back_does_not_count(
     world.change_by_hand(with_container(world.service("shop_web").spec, image="web:bad"))
     world.settle()
     assert world.up(project(db=1, migrate=1, web=2)).phase == "succeeded"
+
+
+def test_a_waiting_release_keeps_its_secret_when_the_one_before_it_is_undone():
+    world = ReleaseWorld()
+    world.up(project(db=1, migrate=1, web=1), key=b"1")
+    world.submit(project(migrate=2, web=2), key=b"2")
+    world.lead_for(3)
+    world.submit(project(migrate=3, web=3), key=b"3")
+    abort(world, 2)
+    assert (world.finish().phase, world.key_of("shop_web")) == ("succeeded", b"3")
+
+    world.roll_back(1)
+    assert world.key_of("shop_web") == b"1"
+
+
+def test_an_aborted_waiting_release_also_takes_back_the_secret_of_one_that_it_has_superseded():
+    world = ReleaseWorld()
+    world.up(project(migrate=1, web=1), key=b"1")
+    world.submit(project(migrate=2, web=2), key=b"2")
+    world.lead_for(3)
+    world.submit(project(migrate=3, web=3), key=b"3")
+    world.submit(project(migrate=4, web=4), key=b"3")
+    abort(world, 4)
+    world.finish()
+    assert (phases(world), world.key_of("shop_web")) == (["succeeded", "superseded", "failed"], b"2")
+
+
+def test_the_abort_of_a_first_release_stops_its_step():
+    world = ReleaseWorld()
+    task = start_migration(world, 1)
+    abort(world)
+    assert world.finish().phase == "failed"
+    world.settle()
+    assert world.snapshot.task(task.id).state is TaskState.SHUTDOWN
+
+
+def test_the_undo_of_a_release_that_supersedes_a_rollback_does_not_bring_back_what_was_rolled_back(world):
+    world.up(project(db=1, migrate=1, web=2))
+    world.apply(rollback_stack(world.snapshot, "shop", new_id=world.new_id, now=world.clock.now())[0].changes)
+    world.lead_for(2)
+    assert world.up(project(db=1, migrate=1, web="bad")).phase == "undone"
+    assert (phases(world)[1], "web:1" in world.images()) == ("superseded", True)
+
+
+def test_the_history_names_a_change_by_hand_that_an_undo_has_overwritten(world):
+    world.submit(project(db=2, migrate=2, web=2))
+    world.lead_for(1)
+    world.change_by_hand(with_container(world.service("shop_db").spec, env=("POOL=50",)))
+    abort(world)
+    (reverted,) = world.finish().reverted
+    assert (reverted.name, reverted.changes[0].field) == ("shop_db", "env POOL")
+
+
+def test_a_refused_stage_does_not_start_the_older_version_of_a_service_that_pauses_on_failure():
+    world = ReleaseWorld()
+    world.up([database(1, FailureAction.PAUSE), *project(db=1, migrate=1)[1:]])
+    _, migrate, cache = project(db=2, migrate=2, cache=1)
+    world.submit([database(2, FailureAction.PAUSE), migrate, cache])
+    world.create(replace(cache, labels={}))
+    assert (world.finish().phase, "db:2" in world.images()) == ("failed", True)
+
+
+def test_a_version_that_never_starts_does_not_hide_that_the_one_before_it_has_run_on_the_data():
+    world = ReleaseWorld()
+    world.missing = {"db:3"}
+    world.up([database(1, FailureAction.PAUSE)])
+    world.submit([database(2, FailureAction.PAUSE)])
+    world.lead_for(2)
+    assert (world.up([database(3, FailureAction.PAUSE)]).phase, world.images()) == ("failed", ["db:3"])
+
+
+@pytest.mark.parametrize(("ends", "phase", "image"), [(True, "undone", "db:1"), (False, "failed", "db:2")])
+def test_the_failure_of_another_service_does_not_interrupt_a_conversion(ends, phase, image):
+    world = ReleaseWorld()
+    world.broken, world.unwell = {"web:bad"}, {"db:2"}
+    world.up([database(1), *project(web=1)])
+    world.submit([database(2), *project(web="bad")], timeout_seconds=120.0)
+    world.lead_for(60)
+    assert "db:2" in world.images()
+
+    if ends:
+        world.unwell.clear()
+    status = world.finish()
+    assert (status.phase, status.failure.service, image in world.images()) == (phase, "shop_web", True)
