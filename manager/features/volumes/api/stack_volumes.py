@@ -5,6 +5,7 @@ manager/features/volumes/local/stack_volumes.py decides. The node's side is work
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from functools import partial
 from itertools import islice
 from typing import Any, Final, Unpack
@@ -30,7 +31,7 @@ from pyswarm.manager.features.volumes.preemption import end_default_backups, wit
 from pyswarm.manager.store.changes import Plan
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError
-from pyswarm.proto.model.objects import Node, Service
+from pyswarm.proto.model.objects import ClusterImage, Node, Service
 from pyswarm.proto.model.spec import images_of
 from pyswarm.proto.model.volumes import VolumeCopy
 from pyswarm.proto.v1 import node_storage_pb2 as pb
@@ -169,7 +170,7 @@ class StackVolumesServicer(StoreServicer, node_storage_pb2_grpc.StackVolumesServ
         return pb.GetImageVolumesResponse()
 
     async def _describe_image(self, node_id: str, image: str) -> pb.NodeStorageAnswer:
-        """A node that has just built a cluster image learns its name only with its next assignment."""
+        """A node learns a cluster image's name only with its next assignment, which has one name for each digest."""
         delay_seconds = 0.01
         while True:
             try:
@@ -177,6 +178,12 @@ class StackVolumesServicer(StoreServicer, node_storage_pb2_grpc.StackVolumesServ
             except NotFound:
                 if not any(node_id in stored.holders for stored in images_named(self._store.view, image)):
                     raise
+
+            same_content = self._store.view.found_by(ClusterImage, "digest", parse_reference(image).digest)
+            for other in (each for each in same_content if each.id != image and node_id in each.holders):
+                with suppress(NotFound):
+                    return await self._ask(node_id, pb.NodeStorageQuery(image=other.id))
+
             await asyncio.sleep(delay_seconds)
             delay_seconds = min(2 * delay_seconds, 1.0)
 

@@ -23,3 +23,21 @@ async def test_only_a_holder_is_asked_again_until_it_knows_the_images_name(image
     servicer = StackVolumesServicer(recorder=AsyncMock(), query_node=AsyncMock(side_effect=answers), **access)
     response = await servicer.GetImageVolumes(pb.GetImageVolumesRequest(reference=image), None)
     assert response.volumes.paths == paths
+
+
+async def test_a_holder_describes_an_image_that_it_knows_by_another_name() -> None:
+    async def query_node(_node_id: str, query: bytes) -> bytes:
+        nonlocal queries
+        queries += 1
+        assert queries < 5
+        if pb.NodeStorageQuery.FromString(query).image != f"blog_db:latest@{DIGEST}":
+            raise NotFound("no such image")
+        return pb.NodeStorageAnswer(volumes={"paths": ["/data"]}).SerializeToString()
+
+    api, queries = await AccessApi.start(), 0
+    images = (ClusterImage(f"{n}@{DIGEST}", name=n, digest=DIGEST, holders=("n1",)) for n in (NAME, "blog_db:latest"))
+    await api.writer.write([Create(image) for image in images])
+    access = {"store": api.store, "writer": api.writer, "consensus": api.consensus}
+    servicer = StackVolumesServicer(recorder=AsyncMock(), query_node=query_node, **access)
+    response = await servicer.GetImageVolumes(pb.GetImageVolumesRequest(reference=f"{NAME}@{DIGEST}"), None)
+    assert response.volumes.paths == ["/data"]
