@@ -77,6 +77,34 @@ async def find_images(
     return match_images(builds, stored, rebuild=rebuild)
 
 
+async def find_named_images(client: ControlClient, builds: Sequence[ImageBuild]) -> dict[str, str]:
+    """Return the cluster's images that have the names which Compose would give these builds, by the build's name.
+
+    Raises FailedPrecondition if services with identical builds name different images: they share one `ImageBuild`.
+    """
+    stored = await list_cluster_images(client) if builds else ()
+    current = {without_digest(image.reference): image for image in stored if not image.is_former}
+
+    named = {}
+    for build in builds:
+        # Under Compose, a later build would have moved the tag `latest`.
+        built = current.get(normalized_image(build.name))
+        references = [
+            current[tag].reference
+            for tag in build.aliases
+            if tag in current
+            if not (tag.endswith(":latest") and built is not None and built.pushed_at >= current[tag].pushed_at)
+        ]
+        if len({reference.partition("@")[2] for reference in references}) > 1:
+            raise FailedPrecondition(
+                f"{' and '.join(map(without_digest, references))} are different images, and name the same build",
+                remedy="To run them, remove `build:` from their services.",
+            )
+        if references:
+            named[build.name] = references[0]
+    return named
+
+
 def match_images(
     builds: Sequence[ImageBuild], stored: Sequence[layers_pb2.ClusterImageStatus], *, rebuild: bool = False
 ) -> dict[str, ImageStatus]:

@@ -1,4 +1,4 @@
-"""Work out which images `pyswarm up` needs, and which of them it must build. rollout.py builds them."""
+"""Work out which images `pyswarm up` needs, and which of them it must build. submission.py builds them."""
 
 import dataclasses
 from collections.abc import Collection, Mapping, Sequence
@@ -10,7 +10,7 @@ from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.commands.projects.plan import DeployedStack, PlanInputs
 from pyswarm.cli.projects.building.builds import SERVICE, ImageBuild
 from pyswarm.cli.projects.deployed_merges import deployed_merges, undeployed_edits, with_merges
-from pyswarm.cli.projects.images import ImageStatus, find_images
+from pyswarm.cli.projects.images import ImageStatus, find_images, find_named_images
 from pyswarm.cli.projects.mounts import Upload
 from pyswarm.cli.projects.pipeline import Translation
 from pyswarm.cli.projects.selection import build_name_of
@@ -108,6 +108,10 @@ async def _find_statuses(
 
     needed = reachable(used & statuses.keys(), bases_of)
     statuses = {image: status for image, status in statuses.items() if image in needed}
+
+    if options.no_build:
+        named = await find_named_images(client, [build for build in dockerfile_builds if build.name in statuses])
+        statuses |= {image: dataclasses.replace(statuses[image], reference=named[image]) for image in named}
 
     # `compose run` builds only on request, or if one of its images has never been deployed.
     from_dockerfiles = used & {build.name for build in dockerfile_builds}

@@ -40,7 +40,8 @@ class Storage:
     async def build_images(self, _settings: Any, _client: Any, statuses: Any, **_options: Any) -> dict[str, str]:
         references = {}
         for name, status in statuses.items():
-            references[name] = f"{name}:latest@sha256:{hashlib.sha256(status.inputs_digest.encode()).hexdigest()}"
+            digest = hashlib.sha256(status.inputs_digest.encode()).hexdigest()
+            references[name] = status.reference or f"{name}:latest@sha256:{digest}"
             if not status.reference:
                 image = layers_pb2.ClusterImageStatus(reference=references[name], inputs_digest=status.inputs_digest)
                 self.images.append(image)
@@ -192,3 +193,27 @@ def test_a_service_that_exited_with_0_starts_again_only_if_it_has_ports(pyswarm,
     assert ("it has exited" in pyswarm.ok("up", "--no-wait")) == starts_again
     if starts_again:
         manager.until(lambda: bool(manager.running("shop_db")))
+
+
+@pytest.mark.parametrize(
+    ("tag", "pushed_at", "runs"),
+    [("2", 1.0, "app:2"), ("latest", 3.0, "app:latest"), ("latest", 1.0, "shop_web:latest")],
+)
+def test_no_build_runs_the_named_image_if_the_cluster_has_it(pyswarm, manager, storage, tag, pushed_at, runs):
+    Path("Dockerfile").write_text("FROM scratch\n")
+    Path("compose.yaml").write_text("services: {web: {build: ., image: 'app:1'}}")
+    pyswarm.ok("up", "--no-wait")
+    storage.images[0].pushed_at = 2.0
+
+    storage.images.append(layers_pb2.ClusterImageStatus(reference=f"app:{tag}@sha256:{2:064}", pushed_at=pushed_at))
+    Path("compose.yaml").write_text(f"services: {{web: {{build: ., image: 'app:{tag}'}}}}")
+    pyswarm.ok("up", "--no-wait", "--no-build")
+    (web,) = manager.snapshot.services()
+    assert web.spec.task_template.container_spec.image.partition("@")[0] == runs
+
+
+def test_no_build_refuses_different_images_for_one_build(pyswarm, manager, storage):
+    Path("Dockerfile").write_text("FROM scratch\n")
+    Path("compose.yaml").write_text("services: {a: {build: ., image: 'app:1'}, b: {build: ., image: 'app:2'}}")
+    storage.images += (layers_pb2.ClusterImageStatus(reference=f"app:{n}@sha256:{n:064}") for n in (1, 2))
+    assert "app:1 and app:2 are different images" in pyswarm.fails("up", "--no-wait", "--no-build")
