@@ -329,6 +329,10 @@ class ControlClient:
         """Return what `deploy_stack` would do."""
         return await self.releases.plan(deploy)
 
+    async def rollback_stack(self, name: str) -> list[StackChange]:
+        """Submit a rollback to the last release that worked, without waiting. `releases` has the other options."""
+        return list((await self.releases.rollback(name)).changes)
+
     async def remove_stack(self, name: str) -> list[StackChange]:
         response = await self._stub.RemoveStack(pb.RemoveStackRequest(name=name), timeout=CALL_TIMEOUT_SECONDS)
         return [StackChange(change.id, change.name, change.action, change.kind) for change in response.changes]
