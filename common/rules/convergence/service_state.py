@@ -141,9 +141,7 @@ def _track_record(service: Service, observation: Observation, watch: Watch, veri
     verified = {task.id for task in ready if (task.status.running_at or task.status.timestamp) < verified_at}
     passed_ids = frozenset(t.id for t in ready if t.id in verified or watched_until(service, t, watch) <= now)
 
-    # Up to 0.6.0, only the history shows what a slot's earlier tasks did.
-    relevant = without_history(service, tasks) if any(task.earlier for task in tasks) else tasks
-    current = [task for task in relevant if task.spec_version == service.spec_version]
+    current = [task for task in without_history(service, tasks) if task.spec_version == service.spec_version]
     return _TrackRecord(
         ready_ids=frozenset(task.id for task in ready),
         passed_ids=passed_ids,
