@@ -28,7 +28,7 @@ class ReleaseReporter:
     def _notice(self, progress: ReleaseProgress) -> str:
         status = progress.status
         if status.phase == Phase.WAITING:
-            return f"Release {status.number} is waiting {status.note}, which is still running."
+            return f"Release {status.number} is waiting {status.note}."
         if status.phase in (Phase.UNDOING, Phase.UNDONE) and status.failure is not None:
             cause = f"Service {status.failure.service} failed. " if status.failure.service else ""
             return f"{cause}Restoring the previous version of stack {self._stack}."

@@ -65,8 +65,8 @@ def check_may_force_undo(rights: Rights, snapshot: Snapshot, baseline: Baseline 
     specs = (former.spec for former in baseline.services if former.spec is not None)
     raise_refusals(
         cause._replace(
-            message=f"an undo of the release under way would restore a spec in which {cause.message}",
-            remedy="Wait until that release has finished, or ask an admin.",
+            message=f"an undo of the last release would restore a spec in which {cause.message}",
+            remedy="Wait if that release is still under way. Otherwise use `pyswarm stack deploy`, or ask an admin.",
         )
         for spec in specs
         for cause in rules.restrictions(spec)[:1]

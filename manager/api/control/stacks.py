@@ -49,13 +49,14 @@ from pyswarm.manager.core.releases.submission import (
     Draft,
     check_may_release,
     draft_deploy,
+    largest_write,
     reverted_changes,
     submit,
 )
-from pyswarm.manager.core.releases.transitions import Context
+from pyswarm.manager.core.releases.transitions import Context, next_baseline
 from pyswarm.manager.core.tasks.deferred_defaults import DESCRIPTIONS, noticeable_defaults
 from pyswarm.manager.store.batch import check_fits_one_entry
-from pyswarm.manager.store.changes import Create, Plan, Update
+from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.codec.messages import check_understood, from_message
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
@@ -123,7 +124,7 @@ class StackMethods(StoreServicer):
             draft = draft_of(context)
             submission = submit(context, draft, author)
             if submission.number:
-                _authorize_draft(snapshot, draft)  # the writer sees only the first stage
+                _authorize_draft(context, draft)  # the writer sees only the first stage
 
             warnings = self._warnings(snapshot, draft)
             if draft.rollout.options.policy == ReleasePolicy.PAUSE:
@@ -141,9 +142,10 @@ class StackMethods(StoreServicer):
 
         def dry_run() -> pb.StackPlan:
             with rights.masking_errors():
-                draft = draft_of(self._context(snapshot))
-                _authorize_draft(snapshot, draft)
-                check_fits_one_entry((*draft.plan.changes, Create(draft.release)))
+                context = self._context(snapshot)
+                draft = draft_of(context)
+                _authorize_draft(context, draft)
+                check_fits_one_entry(largest_write(context, draft))
                 if draft.has_changes and not draft.is_one_off:
                     check_may_release(snapshot, draft, Author(caller_name()))
                 warnings = self._warnings(snapshot, draft)
@@ -256,23 +258,25 @@ def _promotion_decision(request: pb.PromoteStackRequest) -> Drafter:
     return decide
 
 
-def _authorize_draft(snapshot: Snapshot, draft: Draft) -> None:
+def _authorize_draft(context: Context, draft: Draft) -> None:
     """Raise unless the caller may make all changes of a release, within their quota."""
+    snapshot = context.snapshot
     authorize(caller_rights(), snapshot, draft.plan.changes)
     check_callers_changes(snapshot, draft.plan.changes)
     check_quotas(snapshot, draft.plan.changes)
     if draft.rollout.options.policy == ReleasePolicy.UNDO:
-        _check_may_supersede(snapshot, draft.release.stack)
+        _check_may_supersede(context, draft.release.stack)
 
 
-def _check_may_supersede(snapshot: Snapshot, name: str) -> None:
-    """A release's undo also takes back the one that it supersedes, and the caller can make a release fail."""
-    stack, user = snapshot.stack(name), current_user()
-    if stack is None or stack.rollout is None or user is None:
+def _check_may_supersede(context: Context, name: str) -> None:
+    """A release's undo also takes back an unfinished or failed one before it, and the caller can make it fail."""
+    stack, user = context.snapshot.stack(name), current_user()
+    if stack is None or stack.baseline is None or user is None:
         return
-    was_checked = stack.rollout.user_id == user.id and stack.rollout.options.policy == ReleasePolicy.UNDO
-    if not was_checked:
-        check_may_force_undo(caller_rights(), snapshot, stack.baseline)
+    if (rollout := stack.rollout) is None:
+        check_may_force_undo(caller_rights(), context.snapshot, next_baseline(stack, context.states(name)))
+    elif (rollout.user_id, rollout.options.policy) != (user.id, ReleasePolicy.UNDO):
+        check_may_force_undo(caller_rights(), context.snapshot, stack.baseline)
 
 
 def _check_client(request: pb.ApplyStackRequest, specs: Sequence[ServiceSpec]) -> None:

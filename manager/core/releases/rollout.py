@@ -116,7 +116,8 @@ def _end_wait(context: Context, stack: Stack, waiting: Rollout) -> Step | None:
         return _write(snapshot, stack, f"{waiting.number} has begun", rotations)
     if deadline is not None and context.now >= deadline:
         reason = f"{step_name} was still running after {waiting.options.timeout_seconds:g} s"
-        return _give_up_waiting(context, stack, waiting, ReleaseFailure(reason=reason, remedy="Raise --wait-timeout."))
+        remedy = f"Raise --wait-timeout. If it hangs, end it with `pyswarm service rm {step_name}`, and deploy again."
+        return _give_up_waiting(context, stack, waiting, ReleaseFailure(reason=reason, remedy=remedy))
     return None
 
 

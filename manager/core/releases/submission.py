@@ -20,6 +20,7 @@ from pyswarm.manager.core.operations.stack_payloads import (
 )
 from pyswarm.manager.core.operations.stacks import StackChange, StackEdit, plan_edit
 from pyswarm.manager.core.releases import transitions
+from pyswarm.manager.core.releases.baseline import with_former_state
 from pyswarm.manager.core.releases.hand_changes import overwritten_changes
 from pyswarm.manager.core.releases.history import (
     has_same_content,
@@ -147,7 +148,8 @@ def submit(context: Context, draft: Draft, author: Author) -> Submission:
     changes: Sequence[Change] = [change for step in draft.payloads for change in step.changes]
     applied: Sequence[StackChange] = ()
     if step := transitions.running_step(snapshot, stack, draft.changes):
-        stack = with_status(stack, number, note=f"for the one-time step {step}")
+        note = f"for the one-time step {step} (if that hangs, end it with `pyswarm service rm {step}`)"
+        stack = with_status(stack, number, note=note)
     else:
         stack = transitions.begin(context, stack, release, draft.changes)
         if not transitions.requests_before_stage(snapshot, stack, release):
@@ -174,6 +176,18 @@ def check_may_release(snapshot: Snapshot, draft: Draft, author: Author) -> None:
 def check_stores_releases(snapshot: Snapshot, stack: str) -> None:
     if not can_store(snapshot, "Release"):
         raise NotUpgradedYet(f"changing stack {stack} is not available until all managers are upgraded")
+
+
+def largest_write(context: Context, draft: Draft) -> list[Change]:
+    """Return what a release with a single stage would write: its changes, itself, and its stack with the undo log."""
+    snapshot = context.snapshot
+    if draft.is_one_off or not draft.has_changes:
+        return list(draft.plan.changes)
+    stack = snapshot.stack(draft.release.stack) or Stack(draft.release.stack)
+    baseline = transitions.next_baseline(stack, context.states(stack.id))
+    baseline = with_former_state(snapshot, baseline, draft.rollout, draft.changes)
+    stack = replace(stack, rollout=draft.rollout, baseline=baseline)
+    return [*draft.plan.changes, Create(draft.release), *write_stack(snapshot, stack)]
 
 
 def reverted_changes(snapshot: Snapshot, draft: Draft) -> list[str]:

@@ -100,7 +100,7 @@ def begin(context: Context, stack: Stack, release: Release, changes: Sequence[St
     """Make the waiting release the one under way, without applying anything. `changes` are those of all of it."""
     rollout, states = stack.waiting, context.states(stack.id)
     assert rollout is not None
-    baseline = _baseline(stack, states)
+    baseline = next_baseline(stack, states)
     if stack.rollout is not None:
         stack = supersede(stack, stack.rollout.number, by=rollout.number, now=context.now)
 
@@ -129,6 +129,16 @@ def begin(context: Context, stack: Stack, release: Release, changes: Sequence[St
     )
     stack = replace(stack, rollout=rollout, waiting=None, baseline=baseline, current=rollout.number)
     return with_status(stack, rollout.number, phase=Phase.APPLYING.value, stage_count=len(stages), note="")
+
+
+def next_baseline(stack: Stack, states: dict[str, ServiceState]) -> Baseline:
+    """A new release continues the undo log of one that is unfinished, or has failed in the middle of an update."""
+    baseline = stack.baseline
+    if baseline is not None and not baseline.was_empty and not _has_rolled_back(stack):
+        is_mid_update = any(f.name in states and states[f.name].has_unfinished_update for f in baseline.services)
+        if stack.rollout is not None or is_mid_update:
+            return baseline
+    return Baseline(number=stack.current, was_empty=not states)
 
 
 def supersede(stack: Stack, number: int, *, by: int, now: float) -> Stack:
@@ -285,16 +295,6 @@ def finish(context: Context, stack: Stack, phase: Phase, **fields: object) -> St
 def _rollout(stack: Stack) -> Rollout:
     assert stack.rollout is not None
     return stack.rollout
-
-
-def _baseline(stack: Stack, states: dict[str, ServiceState]) -> Baseline:
-    """Continue the undo log of a release that is unfinished, or has failed in the middle of an update."""
-    baseline = stack.baseline
-    if baseline is not None and not baseline.was_empty and not _has_rolled_back(stack):
-        is_mid_update = any(f.name in states and states[f.name].has_unfinished_update for f in baseline.services)
-        if stack.rollout is not None or is_mid_update:
-            return baseline
-    return Baseline(number=stack.current, was_empty=not states)
 
 
 def _has_rolled_back(stack: Stack) -> bool:

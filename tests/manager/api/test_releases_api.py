@@ -10,11 +10,12 @@ from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.core.operations.cluster_images import is_cluster_only
 from pyswarm.manager.features.releases.progress_board import ProgressBoard
 from pyswarm.manager.features.releases.servicer import ReleasesServicer
-from pyswarm.manager.store.changes import Create
+from pyswarm.manager.store.batch import EntryTooLarge
+from pyswarm.manager.store.changes import Create, Update
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, PermissionDenied
-from pyswarm.proto.model.objects import ClusterImage
-from pyswarm.proto.model.spec import Mount, ReplicatedMode, ServiceMode
-from pyswarm.proto.model.states import MountType
+from pyswarm.proto.model.objects import ClusterImage, UpdateStatus
+from pyswarm.proto.model.spec import Mount, ReplicatedMode, ServiceMode, ServiceSpec
+from pyswarm.proto.model.states import MountType, UpdateState
 from pyswarm.proto.v1 import control_pb2, types_pb2
 from pyswarm.proto.v1 import releases_pb2 as pb
 
@@ -159,3 +160,29 @@ async def test_an_operator_cannot_force_an_undo_that_restores_an_elevated_servic
         await releases_of(api).AbortRelease(pb.AbortReleaseRequest(stack="shop"), None)
     with pytest.raises(PermissionDenied, match="undo"):
         await api.deploy("shop", web(), in_stack("shop_new"), options={"policy": "undo"})
+
+
+async def test_an_operator_cannot_continue_the_undo_log_of_an_admins_failed_release() -> None:
+    api = await AccessApi.start()
+    await api.deploy("shop", with_container(web(), mounts=(Mount(MountType.BIND, "/etc", "/host"),)))
+    await api.deploy("shop", web())
+    stack, service = api.store.view.stack("shop"), api.store.view.service_by_name("shop_web")
+    paused = replace(service, update_status=UpdateStatus(UpdateState.PAUSED))
+    await api.writer.write([Update(replace(stack, rollout=None)), Update(paused)])
+
+    api.act_as(SHOP_OPERATOR)
+    with pytest.raises(PermissionDenied, match="undo"):
+        await api.deploy("shop", web(), in_stack("shop_new"), options={"policy": "undo"})
+    await api.deploy("shop", web("registry.test/web:2"))
+
+
+@pytest.mark.parametrize("method", ["PlanStack", "ApplyStack"])
+async def test_the_plan_counts_the_undo_log_in_the_size_of_the_write(method: str) -> None:
+    def services(version: int) -> list[ServiceSpec]:
+        env = (f"PADDING={'x' * 30_000}",)
+        return [with_container(in_stack(f"shop_{n}", image=f"registry.test/web:{version}"), env=env) for n in range(12)]
+
+    api = await AccessApi.start()
+    await api.deploy("shop", *services(1))
+    with pytest.raises(EntryTooLarge):
+        await getattr(api.control, method)(stack_request("shop", *services(2)), None)
