@@ -176,6 +176,7 @@ class FormerService(Struct, frozen=True, omit_defaults=True, gc=False):
     was_working: bool = False
     is_step: bool = False
     spec_version: int = 0
+    deferred_defaults: tuple[str, ...] = ()
 
 
 class Baseline(Struct, frozen=True, omit_defaults=True, gc=False):

@@ -74,7 +74,8 @@ def earlier_pause_failure(service: Service, goal: Goal) -> WaitFailure:
 def update_since_request(service: Service, goal: Goal) -> UpdateState:
     """Return the state of an update that began with, or after, our request."""
     status, baseline = service.update_status, goal.baseline
-    is_old = (status.state, status.started_at) == (baseline.state, baseline.started_at)
+    ends_rollback = (baseline.state, status.state) == (UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_COMPLETED)
+    is_old = status.started_at == baseline.started_at and (status.state == baseline.state or ends_rollback)
     return UpdateState.UNSET if is_old else status.state
 
 

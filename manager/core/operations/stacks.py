@@ -104,6 +104,8 @@ class StackEdit(Struct, frozen=True, kw_only=True):
     is_deploy: bool = True
     hand_changes: Mapping[str, tuple[HandChange, ...]] = {}
     """Those that the services have afterwards, by name."""
+    deferred_defaults: Mapping[str, tuple[str, ...]] = {}
+    """Those that an undo defers again, by name."""
 
     @property
     def is_one_off(self) -> bool:
@@ -336,6 +338,8 @@ def _service_step(
         spec = with_proxy_network_kept(existing, spec)
 
     stored, existing = existing, replace(existing, hand_changes=edit.hand_changes.get(spec.name, ()))
+    if spec.name in edit.deferred_defaults:
+        existing = replace(existing, deferred_defaults=edit.deferred_defaults[spec.name])
     closes_ports = edit.is_deploy and bool(closable_ports(view, existing))
     if edit.is_deploy and (existing.is_stopped or existing.deferred_defaults):
         existing = replace(started(existing), deferred_defaults=())

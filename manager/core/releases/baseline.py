@@ -19,6 +19,7 @@ from pyswarm.manager.core.operations.stacks import StackChange, StackEdit
 from pyswarm.manager.core.releases.deployed_specs import deployed_spec
 from pyswarm.manager.core.releases.hand_changes import hand_changes_of
 from pyswarm.manager.core.releases.history import replaced_since
+from pyswarm.manager.core.tasks.deferred_defaults import BACKUPS, noticeable_defaults
 from pyswarm.manager.core.tasks.replica_count import with_current_count
 from pyswarm.manager.store.changes import NewId
 from pyswarm.manager.store.snapshot import Snapshot
@@ -29,6 +30,8 @@ from pyswarm.proto.model.spec import (
     mounts_of,
 )
 from pyswarm.proto.model.states import TaskState, UpdateState
+
+_ROLLBACK_STATES = (UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_PAUSED, UpdateState.ROLLBACK_COMPLETED)
 
 
 def with_former_state(
@@ -69,10 +72,11 @@ def undoable_services(snapshot: Snapshot, baseline: Baseline) -> frozenset[str]:
         service = snapshot.service_by_name(former.name)
         if former.spec is None or service is None:
             return True
-        is_rolled_back = service.update_status.state in (UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_COMPLETED)
+        is_rolled_back = service.update_status.state in _ROLLBACK_STATES
         spec = with_counters_of(deployed_spec(snapshot, service), former.spec)
         has_other_payloads = service.previous_spec is not None and not was_only_renewed(service)
-        return former.was_working and (spec != former.spec or has_other_payloads or is_rolled_back)
+        is_changed = spec != former.spec or has_other_payloads or bool(former.deferred_defaults)
+        return former.was_working and (is_changed or is_rolled_back)
 
     return frozenset(former.name for former in baseline.services if is_undoable(former))
 
@@ -101,6 +105,7 @@ def undo_edit(snapshot: Snapshot, stack: Stack, *, new_id: NewId, hooks: Sequenc
         removed_networks=[name for name in baseline.created_networks if name not in existed],
         is_deploy=False,
         hand_changes={former.name: former.hand_changes for former in baseline.services},
+        deferred_defaults={f.name: f.deferred_defaults for f in baseline.services if f.deferred_defaults},
     )
 
 
@@ -152,6 +157,8 @@ def _former(snapshot: Snapshot, name: str, service: Service | None, rollout: Rol
         was_working=name in rollout.working,
         is_step=name in rollout.steps,
         spec_version=service.spec_version,
+        # Backups cannot make a service fail, so an undo keeps them.
+        deferred_defaults=tuple(name for name in noticeable_defaults(service) if name != BACKUPS),
     )
 
 

@@ -21,7 +21,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import DOCKER_RUNTIME, Service, Task
 from pyswarm.proto.model.releases import Phase, ReleaseFailure, ReleasePolicy, Rollout, ServiceCheck, SlotExits
 from pyswarm.proto.model.spec import ServiceSpec
-from pyswarm.proto.model.states import TaskState
+from pyswarm.proto.model.states import TaskState, UpdateState
 
 _TIMEOUT_MARGIN_SECONDS: Final = 2.0
 """A watch ends this long before the timeout, because a task that is only being watched has not failed."""
@@ -132,7 +132,7 @@ def judge(
         if all(each.outcome is Convergence.CONVERGED for each in progress):
             continue
 
-        failure = _first_failure(checks, progress)
+        failure = _first_failure(checks, progress, observations)
         is_timeout = failure is None and patience.deadline is not None and now >= patience.deadline
         wakeups = [patience.deadline, *(verdict.recheck_at for verdict in verdicts)]
         return Judgement(
@@ -207,11 +207,26 @@ def _started_at(task: Task) -> float:
     return task.status.running_at or (task.status.timestamp if task.state is TaskState.RUNNING else 0.0)
 
 
-def _first_failure(checks: Sequence[ServiceCheck], progress: Sequence[ServiceProgress]) -> ReleaseFailure | None:
-    for check, each in zip(checks, progress, strict=True):
-        if each.outcome is Convergence.FAILED:
-            return ReleaseFailure(check.name, each.note, each.remedy, check.since)
-    return None
+def _first_failure(
+    checks: Sequence[ServiceCheck], progress: Sequence[ServiceProgress], observations: Mapping[str, Observation]
+) -> ReleaseFailure | None:
+    """The members of a group go back with the one that has failed, and sooner. Only that one has had a new task."""
+
+    def has_new_task(check: ServiceCheck) -> bool:
+        return any(task.created_at >= check.since for task in observations[check.service_id].tasks)
+
+    def is_going_back(check: ServiceCheck, each: ServiceProgress) -> bool:
+        service = observations[check.service_id].service
+        is_rolling_back = service is not None and service.update_status.state is UpdateState.ROLLBACK_STARTED
+        return is_rolling_back and each.outcome is Convergence.WORKING
+
+    results = list(zip(checks, progress, strict=True))
+    failed = [(check, each) for check, each in results if each.outcome is Convergence.FAILED]
+    culprits = [(check, each) for check, each in failed if has_new_task(check)]
+    if not failed or (not culprits and any(is_going_back(check, each) for check, each in results)):
+        return None
+    check, each = (culprits or failed)[0]
+    return ReleaseFailure(check.name, each.note, each.remedy, check.since)
 
 
 def _timeout(checks: Sequence[ServiceCheck], progress: Sequence[ServiceProgress], rollout: Rollout) -> ReleaseFailure:

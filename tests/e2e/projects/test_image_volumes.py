@@ -57,7 +57,7 @@ def test_each_replica_keeps_its_data_also_if_the_deploy_is_undone(cluster: Clust
     cluster.until(database.is_named, "the volumes' names")
 
     database.define(deploy={"replicas": 2}, command=["false"])
-    assert "rolled back" in developer.fails("up")
+    assert "run their previous version" in developer.fails("up")
     for index in (1, 2):
         assert database.run("cat /data/log", index)[:4] == ["start", f"row{index}", "stop", "start"]
 

@@ -141,7 +141,7 @@ RebootResult: node_id hostname skip_reason
 RebootStep: node_id hostname request_id instance_id
 RebootWindow: time_zone
 ChangedService: name
-FormerService: name
+FormerService: deferred_defaults name
 HandChange: field user
 Release: stack
 ReleaseFailure: service reason remedy

@@ -8,7 +8,9 @@ from msgspec.structs import replace
 from pyswarm.manager.core.operations.services import remove_service
 from pyswarm.manager.core.operations.stacks import DeployOptions
 from pyswarm.manager.core.releases.operator_requests import abort_release
+from pyswarm.manager.core.tasks.deferred_defaults import BACKUPS, METADATA
 from pyswarm.manager.features.releases.alerts import release_alerts
+from pyswarm.manager.store.changes import Update
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.spec import Mount
 from pyswarm.proto.model.states import FailureAction, MountType, TaskState
@@ -344,3 +346,52 @@ def test_the_failure_of_another_service_does_not_interrupt_a_conversion(ends, ph
         world.unwell.clear()
     status = world.finish()
     assert (status.phase, status.failure.service, image in world.images()) == (phase, "shop_web", True)
+
+
+def test_a_release_that_waits_for_a_hung_step_names_a_way_out_that_works(world, monkeypatch):
+    monkeypatch.setattr("lib.worlds.world.WORK_SECONDS", 1e6)
+    start_migration(world, 2, timeout_seconds=5.0)
+    world.finish()
+    way_out = "`pyswarm service rm shop_migrate`"
+    assert way_out in world.up(project(db=1, migrate=3, web=3), timeout_seconds=5.0).failure.remedy
+
+    world.submit(project(db=1, migrate=3, web=3))
+    assert way_out in world.stack.history[-1].note
+    world.apply(remove_service(world.snapshot, world.service("shop_migrate").id).changes)
+    monkeypatch.undo()
+    assert (world.finish().phase, world.images()) == ("succeeded", ["db:1", "migrate:3", "web:3"])
+
+
+@pytest.mark.parametrize("version", [1, "bad"])
+def test_an_undo_defers_the_defaults_again_that_may_have_caused_the_failure(world, version):
+    world.apply([Update(replace(world.service("shop_web"), deferred_defaults=(BACKUPS, METADATA)))])
+    world.submit(project(db=1, migrate=1, web=version))
+    assert world.service("shop_web").deferred_defaults == ()
+    world.broken.add("web:1")
+    world.fail(world.running("shop_web")[0])
+    while world.stack.is_releasing and world.stack.history[-1].phase != "undoing":
+        world.lead_for(1)
+
+    world.broken.remove("web:1")
+    assert (world.finish().phase, world.service("shop_web").deferred_defaults) == ("undone", (METADATA,))
+
+
+def test_a_failure_is_undone_after_the_nodes_have_named_the_volumes():
+    world = ReleaseWorld()
+    world.image_volumes["db:1"] = ("/data",)
+    (db,) = project(db=1)
+    world.up([db])
+    (mount,) = world.service("shop_db").spec.task_template.container_spec.mounts
+
+    world.submit([with_container(db, command=("false",))])
+    world.run_for(1)
+    world.fail(world.fresh("shop_db")[0])
+    assert "run their previous version" in world.finish().note
+    assert world.service("shop_db").spec.task_template.container_spec.mounts == (mount,)
+
+
+def test_a_rollback_by_the_managers_that_ends_during_the_undo_is_no_second_failure():
+    world = ReleaseWorld()
+    world.up(project(web=1, cache=1))
+    world.broken, world.crash_after["cache:bad"] = {"web:bad"}, 2.0
+    assert world.up(project(web="bad", cache="bad")).phase == "undone"
