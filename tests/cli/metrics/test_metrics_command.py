@@ -122,15 +122,6 @@ def test_an_older_manager_gives_its_raft_status_and_the_advice_to_upgrade(pyswar
         assert "run an older version" in pyswarm.fails("metrics", "--listen=0")
 
 
-def test_managers_without_backups_or_routes_still_give_complete_metrics(pyswarm: Any, monkeypatch: Any):
-    for method in access.rules():
-        if method.startswith(("/pyswarm.v1.Volumes/", "/pyswarm.v1.BackupTargets/", "/pyswarm.v1.Routes/")):
-            monkeypatch.setitem(access._known_rules, method, access.CLOSED)
-    with user_cluster() as cluster:
-        pyswarm.paths = cluster.leader.paths
-        assert values(pyswarm.ok("metrics"), "up") == [1]
-
-
 def test_bad_input_is_refused(pyswarm: Any, tmp_path: Path):
     assert "cannot be combined" in pyswarm.fails("metrics", "--rules", "--listen=9324")
     assert "invalid address" in pyswarm.fails("metrics", "--listen=everywhere")

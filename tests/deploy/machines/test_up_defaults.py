@@ -51,6 +51,7 @@ from pyswarm.deploy.machines.steps.deployment import Interaction
 from pyswarm.deploy.package.programs import BuildFailed
 from pyswarm.proto.errors import Unreachable
 from pyswarm.proto.model.routes import CertificateStatus
+from pyswarm.proto.model.spec import PortConfig
 from pyswarm.proto.paths import NodePaths
 
 pytestmark = pytest.mark.long
@@ -390,9 +391,8 @@ def test_an_invitation_names_the_way_through_the_firewall(cloud: Cloud, monkeypa
 def test_the_command_for_closed_ports_keeps_the_open_ones(cloud: Cloud):
     up("--yes --publish 8000-8100 --publish 53/udp")
     ports = [(8100, ""), (53, ""), (0, ""), (5432, "127.0.0.1")]
-    service: Any = SimpleNamespace(
-        ports=[SimpleNamespace(published_port=n, protocol="tcp", host_ip=ip) for n, ip in ports]
-    )
+    private = PortConfig(published_port=6379, is_private=True)
+    service: Any = SimpleNamespace(ports=[*(PortConfig(published_port=n, host_ip=ip) for n, ip in ports), private])
     (warning,) = firewall_warnings(context().deployment, [service], [443])
     assert "blocks ports 53, 443\nTo open them to 203.0.113.7/32" in warning
     pyswarm(warning.split("`")[1].removeprefix("pyswarm"), input="y\n")

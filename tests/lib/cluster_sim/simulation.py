@@ -17,6 +17,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
+from cryptography.hazmat.primitives.asymmetric import ec
 from lib.cluster_sim.agent import BROKEN, MISSING, UNWELL, AgentTask, SimAgent
 from lib.cluster_sim.invariants import InvariantBroken, InvariantChecker
 from lib.cluster_sim.network_invariants import NetworkChecker
@@ -30,7 +31,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.heartbeat_timing import BLIP_SECONDS
 from pyswarm.common.rules.tasks.slot_history import slot_key
-from pyswarm.manager.core.ca.root import key_to_pem, new_key
+from pyswarm.manager.core.ca.root import key_to_pem
 from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.core.leader.leadership import lead
 from pyswarm.manager.core.leader.runner import Loop
@@ -86,7 +87,8 @@ STORY_LINES = 80
 NETWORKS = (NetworkSpec("back", subnets=(Subnet("10.9.0.0/26"),)), NetworkSpec("front", ipv6=True))
 """The first is so small that addresses come round again."""
 
-_TICKET_KEY_PEM = key_to_pem(new_key())
+_TICKET_KEY_PEM = key_to_pem(ec.derive_private_key(1, ec.SECP256R1()))
+"""Fixed, so that a seed gives the same store in every process."""
 
 
 class Broken(Exception):

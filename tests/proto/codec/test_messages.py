@@ -107,6 +107,8 @@ def records_of(cls: type[Struct]) -> st.SearchStrategy[Any]:
     fields = {f.name: values_of(f.type) for f in plain_fields(cls) if f.name not in hidden}
     if cls is spec.PortConfig:  # on the wire, an @ separates the two
         fields["protocol"] = st.text(st.characters(codec="utf-8", exclude_characters="@"), max_size=4)
+        # A port has at most one restriction.
+        return st.builds(cls, **fields).map(lambda port: replace(port, host_ip="") if port.is_private else port)
     return st.builds(cls, **fields)
 
 

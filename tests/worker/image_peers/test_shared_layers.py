@@ -16,15 +16,13 @@ from lib.util.ports import free_port
 from lib.util.timeouts import TIMEOUT_SECONDS, eventually
 
 from pyswarm.agent_runtime.image import transfers
-from pyswarm.agent_runtime.image.exchange_service import ExchangeService
 from pyswarm.agent_runtime.image.layers.staged_layer import StagedLayer
 from pyswarm.agent_runtime.image.manifest import Descriptor
 from pyswarm.agent_runtime.image.registry.client import Registry
 from pyswarm.agent_runtime.image.registry.pull import Puller
-from pyswarm.proto.errors import PermissionDenied, Reason, WrongDigest
+from pyswarm.proto.errors import WrongDigest
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.v1 import layers_pb2 as pb
 from pyswarm.worker.image_peers.pull_status import PullStatus
 from pyswarm.worker.image_peers.source import Source
 
@@ -163,15 +161,3 @@ async def test_a_waiting_fetch_shows_the_others_progress_and_takes_over(
         await pulling
     await waiting
     assert requested[digest_of(BASE)] == 1
-
-
-async def test_the_worker_falls_back_to_the_call_that_an_earlier_runtime_has(
-    node: Nodes, registries: list[FaultyRegistry], requested: Counter[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def unknown(*_: object) -> AsyncIterator[pb.ReceiveLayerResponse]:
-        raise PermissionDenied("unknown method", reason=Reason.UNKNOWN_METHOD)
-        yield
-
-    monkeypatch.setattr(ExchangeService, "ReceiveLayer", unknown)
-    await fetch(await node("reader"), registries[0], await node("holder", has_them=True))
-    assert (requested[digest_of(BASE)], downloads_of_the_base(registries)) == (1, 0)

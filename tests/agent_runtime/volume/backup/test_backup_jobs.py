@@ -124,8 +124,7 @@ async def test_a_protected_backup_outlasts_its_policy_and_a_verification(
     assert (backed_up.copies.path("c1") / "_data/rows").read_text() == "old"
 
     await restic.unprotect(first, await restic.all_snapshots())
-    from_older_manager = backed_up.job(is_live=True, retention="", keep="last=1")
-    made = (await backed_up.backups.backup(from_older_manager)).volumes[0]
+    made = (await backed_up.backups.backup(backed_up.job(is_live=True, retention="last=1"))).volumes[0]
     assert [each.short_id for each in await restic.all_snapshots()] == [made.backup_id]
 
 
