@@ -16,7 +16,6 @@ from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.channel import open_local_channel
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.common import previous_release
-from pyswarm.common.backup.metadata import BackupMetadata
 from pyswarm.common.concurrency.deferred_loop import ensure_event_loop
 from pyswarm.common.specs.content_policy import REFUSE_CHANGES, ContentPolicy
 from pyswarm.proto.codec.messages import R, check_understood, from_message, to_message
@@ -31,6 +30,7 @@ from pyswarm.proto.v1 import registry_pb2, types_pb2
 
 if TYPE_CHECKING:
     from pyswarm.cli.library.releases import Releases
+    from pyswarm.common.backup.metadata import BackupMetadata
     from pyswarm.proto.v1 import control_pb2_grpc, logs_pb2, logs_pb2_grpc, raft_pb2, raft_pb2_grpc
 
 T = TypeVar("T")
@@ -344,8 +344,10 @@ class ControlClient:
 
     # -- streams: these last as long as the caller reads them
 
-    async def backup(self) -> AsyncIterator[BackupMetadata | bytes]:
+    async def backup(self) -> AsyncIterator["BackupMetadata | bytes"]:
         """Yield the backup's metadata, then its chunks."""
+        from pyswarm.common.backup.metadata import BackupMetadata  # no other command needs it
+
         async for message in self._stub.Backup(pb.BackupRequest()):
             if message.HasField("facts"):
                 facts = message.facts

@@ -79,7 +79,7 @@ def own(modules: set[str]) -> list[str]:
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("line", "expected", "modules_max"), [("service ls", "web", 85), ("node ls", "n1", 91), ("ps -a", "shop:1", 86)]
+    ("line", "expected", "modules_max"), [("service ls", "web", 85), ("node ls", "n1", 90), ("ps -a", "shop:1", 86)]
 )
 def test_an_everyday_command_imports_little(root: Path, line: str, expected: str, modules_max: int) -> None:
     modules = imports_of("--root", str(root), *line.split(), expected=expected)
