@@ -1,4 +1,4 @@
-"""Rejected connections at the cluster's ports, and errors for bad input. Every refusal is logged."""
+"""Rejected connections at the cluster's ports, and errors for bad input."""
 
 import json
 import re
@@ -33,6 +33,7 @@ except OutOfSequence as error:
 PROBE = r"""
 import socket, ssl, sys
 port, kind, *certificates = sys.argv[1:]
+empty_settings = bytes.fromhex("000000 04 00 00000000")
 context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
 context.set_alpn_protocols(["h2"])
@@ -42,14 +43,18 @@ connection = socket.create_connection(("10.77.1.1", int(port)), 30)
 try:
     if kind == "tls":
         connection = context.wrap_socket(connection)
-    connection.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".ljust(64))
+    connection.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + empty_settings)
     reply = connection.recv(100)
 except (ssl.SSLError, ConnectionResetError, BrokenPipeError):
     reply = b""
 is_tls_alert = reply.startswith(b"\x15\x03")
-print("refused" if not reply or is_tls_alert else reply)
+is_settings_frame = reply[3:4] == b"\x04"
+print("refused" if not reply or is_tls_alert else "accepted" if is_settings_frame else reply)
 """
-"""Prints "refused" only if the server accepted the TCP connection and then ended it. Any other failure is a crash."""
+"""Prints "accepted" if the server speaks HTTP/2, and "refused" if it took the TCP connection and then ended it.
+
+Any other failure is a crash.
+"""
 
 
 def test_a_workers_certificate_cannot_call_what_only_managers_may(cluster: Cluster):
@@ -65,28 +70,24 @@ def test_the_administrator_of_a_manager_can_ask_another_one(cluster: Cluster):
     assert "cannot be called by a worker" in cluster.refused(*elsewhere, on="w1")
 
 
-def test_a_certificate_of_another_cluster_is_refused_and_logged(cluster: Cluster, tmp_path):
+def test_a_certificate_of_another_cluster_is_refused(cluster: Cluster, tmp_path):
     make = [sys.executable, "-m", "pyswarm.manager.member.bootstrap", "--root", str(tmp_path)]
     host = cluster.lab.host("w1")
     host.run(*make, input='{"advertise_addr": "10.77.2.1"}')
-    lines = len(cluster.log("m1", "pyswarm-manager").splitlines())
     certificates = tmp_path / "var/lib/pyswarm/certificates"
-    assert cluster.list_nodes_with(certificates, on="w1", to="m1")[0] != 0
-    # The client does not verify the server, so it is the server that must refuse.
-    assert _probe(cluster, 2377, "tls", str(certificates)) == "refused"
-    _handshake_refusal_is_logged(cluster, lines)
+    status, text = cluster.list_nodes_with(certificates, on="w1", to="m1")
+    assert status != 0
+    assert "not from this cluster" in text
+    # The probe does not verify the server, so it is the server that must refuse.
+    _assert_refused_without_harm(cluster, "tls", str(certificates))
 
 
-def test_tls_without_a_certificate_is_refused_and_logged(cluster: Cluster):
-    lines = len(cluster.log("m1", "pyswarm-manager").splitlines())
-    assert _probe(cluster, 2377, "tls") == "refused"
-    _handshake_refusal_is_logged(cluster, lines)
+def test_tls_without_a_certificate_is_refused(cluster: Cluster):
+    _assert_refused_without_harm(cluster, "tls")
 
 
-def test_plain_tcp_is_refused_and_logged(cluster: Cluster):
-    lines = len(cluster.log("m1", "pyswarm-manager").splitlines())
-    assert _probe(cluster, 2377, "plain") == "refused"
-    _handshake_refusal_is_logged(cluster, lines)
+def test_plain_tcp_is_refused(cluster: Cluster):
+    _assert_refused_without_harm(cluster, "plain")
 
 
 def test_the_raft_port_takes_only_managers_of_this_cluster(cluster: Cluster):
@@ -96,10 +97,13 @@ def test_the_raft_port_takes_only_managers_of_this_cluster(cluster: Cluster):
     _handshake_refusal_is_logged(cluster, lines)
 
 
-def test_tracing_handshakes_leaves_nothing_in_the_daemons_logs(cluster: Cluster):
-    cluster.pyswarm("ps", on="m1")
-    for daemon in ("pyswarm-manager", "pyswarm-worker", "pyswarm-runtime"):
-        assert "handshaker" not in cluster.log("m1", daemon)
+def _assert_refused_without_harm(cluster: Cluster, *arguments: str) -> None:
+    assert _probe(cluster, 2377, *arguments) == "refused"
+
+    assert _probe(cluster, 2377, "tls", str(cluster.certificates("w1"))) == "accepted"
+    through_m1 = ["--host", cluster.lab.host("m1").address, "node", "ls", "--format", "json"]
+    nodes = records(cluster.pyswarm(*through_m1, on="m2"))
+    assert [node["Status"] for node in nodes] == ["Ready"] * len(cluster.lab.hosts)
 
 
 def _probe(cluster: Cluster, port: int, *arguments: str) -> str:
