@@ -10,12 +10,18 @@ from lib.labs.bare_lab import bare_lab, firewall
 from lib.labs.cluster import Cluster
 
 from pyswarm.deploy.lab.lab import records
+from pyswarm.worker.network.node.kernel_probe import missing_support
 
 pytestmark = pytest.mark.journey("doctor")
 
 Found = list[dict[str, Any]]
 
 DOCTOR = "pyswarm doctor --format json"
+
+NOTE_WITHOUT_WIREGUARD = [
+    "Note: containers' traffic to and from m1 cannot be encrypted: on w1, its kernel has no WireGuard.",
+    "  On w1, run `modprobe wireguard && systemctl restart pyswarmd`, or boot a kernel with WireGuard.",
+]
 
 
 @pytest.fixture(scope="module")
@@ -140,7 +146,9 @@ def test_join_succeeds_and_names_the_ports_that_are_blocked_in_each_direction(tw
     assert f"firewall of w1, allow: inbound UDP 4789 from {m1.address}/32" in warnings
     assert f"firewall of m1, allow: inbound TCP 7947 from {w1.address}/32" in warnings
     assert warnings.count("inbound") == 2
-    assert w1.run(*join, "m1").stderr == ""
+
+    remarks = w1.run(*join, "m1").stderr.splitlines()
+    assert remarks == ([] if missing_support().can_encrypt else NOTE_WITHOUT_WIREGUARD)
 
 
 def test_a_node_finds_its_managers_by_itself(two: Cluster) -> None:
