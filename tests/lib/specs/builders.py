@@ -16,7 +16,6 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.storage.persistence import decide_keeps
 from pyswarm.common.specs.devices.generic_resources import parse_inventory
-from pyswarm.manager.store.formats import FORMAT
 from pyswarm.proto.model.data_locations import DataLocation, DataUse, Storage, location_id
 from pyswarm.proto.model.networks import DataPath, NetworkReference, NetworkSpec, Subnet
 from pyswarm.proto.model.objects import (
@@ -90,6 +89,9 @@ def counting_ids(prefix: str = "id") -> Iterator[str]:
 
 
 def a_cluster(id: str = "cluster1", *, spec: ClusterSpec | None = None, version: int = 1) -> Cluster:
+    # The agent's tests use this module on Windows too, where the store's dependencies are not installed.
+    from pyswarm.manager.store.formats import FORMAT
+
     return Cluster(
         id=id,
         version=version,
