@@ -128,7 +128,11 @@ EQUIVALENT = [
     ("ports: ['::443']", "ports: ['443']"),
     ("ports: ['0:443']", "ports: ['443']"),
     ("ports: ['80:80/']", "ports: ['80:80']"),
-    ("ports: ['80:80', '[::]:80:80', {target: 80, published: 80}]", "ports: ['80:80']"),
+    ("ports: ['80:80', {target: 80, published: 80}]", "ports: ['80:80']"),
+    (
+        "ports: ['80:80', '[::]:80:80', {target: 80, published: 80}]",
+        "ports: ['80:80'], deploy: {labels: [com.pyswarm.ports.public=80/tcp]}",
+    ),
     ("ports: [{target: 80, published: 8000-8002}]", "ports: ['8000-8002:80']"),
     ("volumes: ['/a:/b', '/a:/b']", "volumes: ['/a:/b']"),
     ("secrets: [{source: key, mode: '440'}]", "secrets: [{source: key, mode: 0440}]"),

@@ -155,6 +155,18 @@ async def test_an_existing_port_stays_open_until_the_next_deploy() -> None:
     assert [change.action for change in (await api.deploy("shop", db())).changes] == ["unchanged"]
 
 
+async def test_the_label_that_an_unchanged_file_gains_from_a_wildcard_address_restarts_nothing() -> None:
+    api = await upgraded_cluster()
+    before = api.service("shop_db")
+
+    await api.deploy("shop", db(public="5432/tcp"))
+
+    after = api.service("shop_db")
+    assert after.spec.labels != before.spec.labels
+    # An update replaces only the tasks whose template or ports differ from the service's.
+    assert (after.spec.task_template, after.ports) == (before.spec.task_template, before.ports)
+
+
 async def test_the_alerts_label_closes_the_port_and_a_new_port_is_private_at_once() -> None:
     api = await upgraded_cluster()
     await api.update(db("15432:5432", "6379:6379"))
