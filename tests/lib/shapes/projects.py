@@ -1,4 +1,4 @@
-"""Shapes for Compose projects: host folders, stopped services, and access to merged volumes and kept files."""
+"""Shapes for Compose projects: host folders, stopped services, releases, and access to volumes and kept files."""
 
 from collections.abc import Iterable
 from functools import partial
@@ -8,14 +8,18 @@ from lib.specs.builders import a_revision, a_service
 from msgspec.structs import replace
 
 from pyswarm.common.rules.node_support.agent_features import HOST_FOLDERS
-from pyswarm.manager.api.access.checks import check_may_manage_copies, check_may_write_volume
+from pyswarm.manager.api.access.checks import check_may_force_undo, check_may_manage_copies, check_may_write_volume
 from pyswarm.manager.api.access.relay import check_kept_files_permitted
 from pyswarm.manager.api.access.rights import Rights
+from pyswarm.manager.api.access.stack_locks import check_stack_locks
 from pyswarm.manager.api.explain.host_folders import found_folders, paths_to_survey
+from pyswarm.manager.api.explain.stacks import explain_stack
 from pyswarm.manager.core.orchestrator.reconcile import reconcile
 from pyswarm.manager.core.orchestrator.stopping import reconcile_stopped
 from pyswarm.manager.core.scheduler.schedule import schedule
+from pyswarm.manager.store.changes import Update
 from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL, Service, VolumeHome
+from pyswarm.proto.model.releases import Baseline, FormerService, Stack, StackLock
 from pyswarm.proto.model.spec import ContainerSpec, Mount, ReplicatedMode, ServiceMode
 from pyswarm.proto.model.states import MountType
 from pyswarm.proto.model.users import UserRole
@@ -103,3 +107,25 @@ def _(size: int) -> Work:
 def _(size: int) -> Work:
     request = KeptFilesRequest(stack="shop", service="shop_web0")
     return partial(check_kept_files_permitted, Rights(UserRole.OPERATOR), snapshot_of(_sharing(size)), request)
+
+
+@shape(check_may_force_undo, "every service is in the undo log, and mounts one volume")
+def _(size: int) -> Work:
+    services = _sharing(size)
+    baseline = Baseline(services=tuple(FormerService(service.spec.name, service.spec) for service in services))
+    return partial(check_may_force_undo, Rights(UserRole.OPERATOR), snapshot_of(services), baseline)
+
+
+@shape(check_stack_locks, "the lock's holder stops every service")
+def _(size: int) -> Work:
+    services, stack = _sharing(size), Stack("shop", lock=StackLock(user="alice", reason="incident"))
+    changes = [Update(replace(service, is_stopped=True)) for service in services]
+    return partial(check_stack_locks, snapshot_of([stack], services), changes, user="alice")
+
+
+@shape(explain_stack, "the task of every service waits")
+def _(size: int) -> Work:
+    services, stack = _sharing(size), Stack("shop")
+    tasks = [task for service in services for task in replicas(service, 1)]
+    snapshot = snapshot_of([stack], services, map(a_revision, services), nodes_for(size), tasks)
+    return partial(explain_stack, snapshot, stack, now=NOW)
