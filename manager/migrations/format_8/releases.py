@@ -1,4 +1,4 @@
-"""Turn each stack's current and previous deployment into releases, so that it keeps its rollback target (pure)."""
+"""Turn each stack's stored deployments into releases, so that it keeps its rollback targets (pure)."""
 
 from collections.abc import Iterator
 
@@ -32,16 +32,21 @@ def _releases_of(stack: Stack) -> list[Release]:
         stack.deploys - 1: (stack.previous, stack.previous_networks),
         stack.deploys: (stack.services, stack.networks),
     }
+    if stack.earlier is not None and stack.earlier.services:
+        contents[stack.deploys - 2] = (stack.earlier.services, stack.earlier.networks)
     return [
         Release(release_id(stack.id, number), stack=stack.id, number=number, services=services, networks=networks)
-        for number, (services, networks) in contents.items()
-        if number
+        for number, (services, networks) in sorted(contents.items())
+        if number > 0
     ]
 
 
 def _status_of(stack: Stack, release: Release) -> ReleaseStatus:
-    """Nothing has recorded who deployed, how that ended, or when the previous deployment was made."""
+    """Nothing has recorded who deployed, how that ended, or when the older deployments were made."""
     is_current = release.number == stack.deploys
+    replaced = {stack.deploys: stack.replaced_payloads}
+    if stack.earlier is not None:
+        replaced[stack.deploys - 1] = stack.earlier.replaced_payloads  # it holds what the previous deployment replaced
     return ReleaseStatus(
         number=release.number,
         submitted_at=stack.updated_at if is_current else 0.0,
@@ -50,6 +55,6 @@ def _status_of(stack: Stack, release: Release) -> ReleaseStatus:
         stage=1,
         stage_count=1,
         has_worked=True,
-        replaced_payloads=stack.replaced_payloads if is_current else (),
+        replaced_payloads=replaced.get(release.number, ()),
         size_bytes=len(msgspec.msgpack.encode((release.services, release.networks))),
     )

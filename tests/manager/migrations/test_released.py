@@ -8,7 +8,9 @@ from lib.managers.migration import migrated
 from lib.managers.released_backups import RELEASED, read_backup
 from lib.util.entropy import SeededEntropy
 from msgspec import msgpack
+from msgspec.structs import replace
 
+from pyswarm.manager.core.releases.history import releases_of, require_stack
 from pyswarm.manager.core.scheduler.mounts.destination import destination_of
 from pyswarm.manager.core.volumes.locations import VolumeLocations, keeps_data
 from pyswarm.manager.member.restore import restore
@@ -18,6 +20,7 @@ from pyswarm.manager.store.changes import Delete
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
+from pyswarm.proto.model.releases import Deployment, Release, Stack
 from pyswarm.proto.paths import NodePaths
 
 SERVICES = {"full": 3, "nightly": 0, "everywhere": 2, "sums": 0, "web_web": 6, "keeper": 1}
@@ -100,6 +103,27 @@ def test_a_rollback_finds_the_volume_that_only_an_old_task_knew_of() -> None:
     assert (node.name, node.volumes) == ("w1", ("ledger_old",))
 
 
+def as_deployments(snapshot: Snapshot, name: str) -> Stack:
+    """Rebuild the record of an earlier format from a stack's releases, without its version, which migrating changes."""
+    stack = require_stack(snapshot, name)
+    releases = {release.number: release for release in releases_of(snapshot, name)}
+    assert sorted(releases) == [status.number for status in stack.history]
+    current, previous, earlier = (releases.get(stack.current - age, Release("")) for age in range(3))
+    replaced = {status.number: status.replaced_payloads for status in stack.history}
+    return Stack(
+        name,
+        created_at=stack.created_at,
+        updated_at=stack.updated_at,
+        services=current.services,
+        networks=current.networks,
+        previous=previous.services,
+        previous_networks=previous.networks,
+        deploys=stack.current,
+        replaced_payloads=replaced[current.number],
+        earlier=Deployment(earlier.services, earlier.networks, replaced.get(previous.number, ())),
+    )
+
+
 @pytest.mark.long
 @each_release
 def test_a_cluster_is_restored_completely_from_the_released_state(
@@ -128,8 +152,11 @@ def test_a_cluster_is_restored_completely_from_the_released_state(
     released = read_backup(commit)[0].view
     assert (snapshot.cluster.format, snapshot.cluster.is_migrating) == (FORMAT, False)
     assert {each.id: each.spec for each in snapshot.services()} == {each.id: each.spec for each in released.services()}
-    for objects in (Snapshot.secrets, Snapshot.configs, Snapshot.stacks):
+    for objects in (Snapshot.secrets, Snapshot.configs):
         assert {each.id: each for each in objects(snapshot)} == {each.id: each for each in objects(released)}
+    assert {stack.id for stack in snapshot.stacks()} == {stack.id for stack in released.stacks()}
+    for stack in released.stacks():
+        assert as_deployments(snapshot, stack.id) == replace(stack, version=0, earlier=stack.earlier or Deployment())
     assert {node.id for node in snapshot.nodes()} == {"k231bz80kxqjuphffrgl3pdts", made["node_id"]}, (
         "the worker, and this"
     )
