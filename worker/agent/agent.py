@@ -308,8 +308,7 @@ class Agent:
         return self._group
 
     def _start_controller(self, accepted: AcceptedTask) -> None:
-        if not accepted.status.state.is_terminal:
-            self._writers.assign(accepted)
+        self._writers.assign(accepted)
         controller = TaskController(accepted, self._context, self._resource_kinds)
         self._controllers[accepted.task.id] = controller
         if any(map(is_cluster_mount, mounts_of(controller.spec))):

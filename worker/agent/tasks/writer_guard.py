@@ -76,6 +76,9 @@ class WriterGuard:
 
     def assign(self, accepted: AcceptedTask) -> None:
         """Record a new task, or a new desired state of a known one."""
+        if accepted.status.state.is_terminal:
+            return  # `task_ended` may have been called already, and nothing else would release its claims
+
         task, mounts = accepted.task, mounts_of(accepted.spec)
         if mounts and (claims := claims_of(mounts, template_values(accepted, self._node_id, self._node))):
             is_removed = task.desired_state >= TaskState.REMOVE

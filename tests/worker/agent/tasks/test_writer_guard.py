@@ -188,6 +188,21 @@ async def test_a_task_that_fails_to_start_or_is_cancelled_releases_its_mounts(tm
         await node.until("t4", TaskState.RUNNING)
 
 
+async def test_a_task_whose_volumes_are_named_after_its_end_is_no_writer_again(tmp_path: Path):
+    mounts = (exclusive(LOCAL), replace(LOCAL, source="", target="/anonymous"))
+    old = assigned("old", mounts=mounts)
+    async with running_agent(tmp_path) as node:
+        node.agent.assign(old)
+        await node.until("old", TaskState.RUNNING)
+        node.runtime.change("old", pb.STOPPED, exit_code=1)
+        await node.until("old", TaskState.FAILED)
+        node.agent.assign(replace(old, task=replace(old.task, keeps_volumes=True)))
+        await eventually(lambda: bool(node.agent.statuses()["old"].named_volumes))
+
+        node.agent.assign(assigned("new", mounts=mounts))
+        await node.until("new", TaskState.RUNNING)
+
+
 @pytest.mark.parametrize("mount", [LOCAL, BIND, exclusive(BIND)])
 async def test_a_task_is_compared_only_with_writers_of_its_own_storage(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mount: Mount
