@@ -35,8 +35,16 @@ def _replace_drbd(module: Any) -> None:
 
 
 def _claim_wireguard(module: Any) -> None:
+    """Only for replication. The paths between nodes are real, so they are encrypted only if the kernel can do it."""
     test_kernel = module._test_kernel
-    module._test_kernel = lambda *arguments: test_kernel(*arguments)._replace(wireguard="")
+
+    def with_wireguard(*arguments: object) -> Any:
+        missing = test_kernel(*arguments)
+        if missing.wireguard and "encrypted_mesh" in missing._fields:  # earlier releases lack the field
+            missing = missing._replace(encrypted_mesh=missing.wireguard)
+        return missing._replace(wireguard="")
+
+    module._test_kernel = with_wireguard
 
 
 _CHANGES: dict[str, Callable[[Any], None]] = {
