@@ -29,7 +29,7 @@ DEFECTS = {
     ),
     "half a deploy becomes the baseline": (
         WHOLE_RELEASE,
-        (transitions, "_baseline", lambda stack, states: Baseline(number=stack.current, was_empty=not states)),
+        (transitions, "next_baseline", lambda stack, states: Baseline(number=stack.current, was_empty=not states)),
     ),
     "a deploy does not wait for a step": (STEPS_END, (transitions, "running_step", lambda *_: "")),
 }

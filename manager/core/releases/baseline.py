@@ -4,6 +4,7 @@ A service enters the log as it runs, with any changes by hand, just before a rel
 until a release succeeds, so the undo of one that has superseded another takes back both.
 """
 
+import math
 from collections.abc import Collection, Sequence
 
 from msgspec.structs import replace
@@ -23,8 +24,8 @@ from pyswarm.manager.core.tasks.deferred_defaults import BACKUPS, noticeable_def
 from pyswarm.manager.core.tasks.replica_count import with_current_count
 from pyswarm.manager.store.changes import NewId
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.objects import Network, Service
-from pyswarm.proto.model.releases import Baseline, FormerService, Rollout, Stack
+from pyswarm.proto.model.objects import HandChange, Network, Service
+from pyswarm.proto.model.releases import Baseline, FormerService, Phase, Rollout, Stack
 from pyswarm.proto.model.spec import (
     ServiceSpec,
     mounts_of,
@@ -163,6 +164,16 @@ def _former(snapshot: Snapshot, name: str, service: Service | None, rollout: Rol
 
 
 def _was_repaired(snapshot: Snapshot, service: Service | None) -> bool:
-    """Whether somebody has changed more than its replica count since the last release wrote it."""
-    changes = hand_changes_of(snapshot, service) if service is not None else ()
-    return any(not change.field.startswith("mode.") for change in changes)
+    """Whether somebody has changed more than its replica count since the last release wrote it.
+
+    A change in the middle of a release that never got a verdict does not count, because that version is unverified.
+    """
+    if service is None or (stack := snapshot.stack(service.stack)) is None:
+        return False
+    unverified = [status for status in stack.history if not status.is_finished or status.phase == Phase.SUPERSEDED]
+
+    def is_repair(change: HandChange) -> bool:
+        is_mid_release = any(each.submitted_at < change.at <= (each.finished_at or math.inf) for each in unverified)
+        return not is_mid_release and not change.field.startswith("mode.")
+
+    return any(map(is_repair, hand_changes_of(snapshot, service)))

@@ -100,7 +100,7 @@ def begin(context: Context, stack: Stack, release: Release, changes: Sequence[St
     """Make the waiting release the one under way, without applying anything. `changes` are those of all of it."""
     rollout, states = stack.waiting, context.states(stack.id)
     assert rollout is not None
-    baseline = next_baseline(stack, states)
+    baseline, working = next_baseline(stack, states), _working_services(stack, states)
     if stack.rollout is not None:
         stack = supersede(stack, stack.rollout.number, by=rollout.number, now=context.now)
 
@@ -121,7 +121,7 @@ def begin(context: Context, stack: Stack, release: Release, changes: Sequence[St
     rollout = replace(
         rollout,
         stages=stages,
-        working=tuple(name for name, state in states.items() if _is_worth_restoring(state)),
+        working=working,
         steps=tuple(
             sorted(steps | unscheduled_jobs(release) | {n for n, state in states.items() if state.has_given_up})
         ),
@@ -303,6 +303,17 @@ def _has_rolled_back(stack: Stack) -> bool:
         return False
     status = status_of(stack, stack.rollout.number)
     return status.stage > 0 and status.phase != Phase.UNDOING
+
+
+def _working_services(stack: Stack, states: dict[str, ServiceState]) -> tuple[str, ...]:
+    """A service that an unfinished rollback is replacing counts, even while neither its old nor its new task serves."""
+    returning: set[str] = set()
+    if stack.baseline is not None and _has_rolled_back(stack):
+        returning |= {former.name for former in stack.baseline.services}
+    if stack.rollout is not None:
+        # This one may itself have superseded the rollback.
+        returning |= {name for name in stack.rollout.working if name in states and states[name].has_unfinished_update}
+    return tuple(name for name, state in states.items() if name in returning or _is_worth_restoring(state))
 
 
 def _is_worth_restoring(state: ServiceState) -> bool:

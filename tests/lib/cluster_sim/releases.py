@@ -47,6 +47,7 @@ class ReleaseSimulation(Simulation):
         super().__init__(seed)
         self._version = 0
         self._was_aborted = False
+        self._aborted_task_ids: set[str] = set()
         for agent in self.agents.values():
             agent.job_seconds = (3.0, 12.0)
 
@@ -143,6 +144,11 @@ class ReleaseSimulation(Simulation):
         super()._committed(commit)
         self._check(lambda: self._check_whole(commit.snapshot))
 
+        # The node may hear of an abort only after the next round has begun.
+        step = commit.snapshot.service_by_name(_STEP)
+        if self._was_aborted and step is not None and step.is_stopped:
+            self._aborted_task_ids.update(task.id for task in commit.snapshot.tasks_of_service(step.id))
+
     def _check_whole(self, snapshot: Snapshot) -> None:
         stack = snapshot.stack("shop")
         if stack is None or stack.is_releasing:
@@ -166,10 +172,10 @@ class ReleaseSimulation(Simulation):
             return
         self.report.checks[STEPS_END] += 1
         has_begun = task.state is TaskState.RUNNING and task.status.running_at < self.clock.now() - _START_SECONDS
-        if has_begun and not self._was_aborted:
+        if has_begun and not self._was_aborted and task.id not in self._aborted_task_ids:
             self._fail(InvariantBroken(f"{STEPS_END}: {task.id}"))
 
 
-def _images(specs: Sequence[ServiceSpec]) -> set[str]:
+def _images(specs: Sequence[ServiceSpec]) -> list[str]:
     """A step stays at the last version that has run."""
-    return {spec.task_template.container_spec.image for spec in specs if spec.name != _STEP}
+    return sorted(spec.task_template.container_spec.image for spec in specs if spec.name != _STEP)

@@ -395,3 +395,25 @@ def test_a_rollback_by_the_managers_that_ends_during_the_undo_is_no_second_failu
     world.up(project(web=1, cache=1))
     world.broken, world.crash_after["cache:bad"] = {"web:bad"}, 2.0
     assert world.up(project(web="bad", cache="bad")).phase == "undone"
+
+
+def test_a_service_that_a_superseded_rollback_was_still_replacing_is_undone(world):
+    world.up(project(db=1, migrate=1, web=2))
+    world.unwell = {"web:1"}
+    world.apply(rollback_stack(world.snapshot, "shop", new_id=world.new_id, now=world.clock.now())[0].changes)
+    world.lead_for(2)
+    assert not world.running("shop_web")
+
+    world.submit(project(db=2, migrate=1, web="bad"))
+    world.unwell = set()
+    assert world.finish().phase == "undone"
+    assert world.images() == ["db:1", "migrate:1", "web:1"]
+
+
+def test_a_change_by_hand_does_not_make_a_superseded_release_the_one_to_return_to(world):
+    world.submit(project(db=1, migrate=1, web=2))
+    world.lead_for(2)
+    world.change_by_hand(with_container(world.service("shop_web").spec, env=("POOL=50",)))
+    status = world.up(project(db=1, migrate=1, web="bad"), reverts_hand_changes=True)
+    assert (status.phase, status.reverted[0].name) == ("undone", "shop_web")
+    assert world.images() == ["db:1", "migrate:1", "web:1"]
