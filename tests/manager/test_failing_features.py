@@ -2,15 +2,17 @@
 
 import asyncio
 import sys
+import time
 from collections.abc import Iterator
 from functools import partial
 from pkgutil import resolve_name
 from typing import Any
 
 import pytest
+from lib.managers.features import apply_stack
 from lib.managers.user_cluster import UserCluster, user_cluster
 from lib.routes.route_api import PROXY, proxy_node, routed
-from lib.specs.builders import a_service_spec
+from lib.specs.builders import a_service_spec, counting_ids
 from msgspec.structs import replace
 
 from pyswarm.common.backoff import Backoff
@@ -19,7 +21,7 @@ from pyswarm.manager.core.operations.services import create_service
 from pyswarm.manager.store.changes import Create
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.notifications import Destination
-from pyswarm.proto.model.objects import ClusterImage
+from pyswarm.proto.model.objects import STACK_LABEL, ClusterImage
 from pyswarm.proto.model.reboots import REBOOTS_ID, Reboots, RebootWindow
 from pyswarm.proto.model.spec import Autoscale, ServiceSpec
 from pyswarm.proto.model.states import TaskState
@@ -41,6 +43,7 @@ PLANNERS = {
     "networks": "core.leader.networks:plan_cleanup",
     "orchestrator": "core.leader.loop:reconcile",
     "reboots": "features.reboots.loop:plan_reboots",
+    "releases": "features.releases.loop:advance",
     "roles": "core.leader.roles:next_role_change",
     "root-rotation": "core.leader.root_rotation:_is_rotating",
     "routes": "features.routes.loop:plan_proxy",
@@ -94,6 +97,7 @@ def cluster(loops: set[str]) -> Iterator[UserCluster]:
         create(cluster, replace(a_service_spec("scaled"), autoscale=Autoscale(1, 2, nano_cpus=10**8)))
         request = control_pb2.CreateServiceRequest(spec=to_message(routed("shop_web", "a.test"), types_pb2.ServiceSpec))
         cluster.as_root(lambda channel: control_pb2_grpc.ControlStub(channel).CreateService(request))
+        begin_release(cluster)
         yield cluster
 
 
@@ -134,6 +138,13 @@ def create(cluster: UserCluster, spec: ServiceSpec) -> None:
     """The service's id is its name."""
     decide = partial(create_service, spec=spec, new_id=lambda: spec.name, hooks=())
     cluster.do(cluster.leader.writer.update(decide))
+
+
+def begin_release(cluster: UserCluster) -> None:
+    """It stays unfinished, because no node runs its task."""
+    specs, ids = [a_service_spec("blog_web", labels={STACK_LABEL: "blog"})], counting_ids("blog")
+    submit = partial(apply_stack, name="blog", specs=specs, prune=False, new_id=lambda: next(ids), hooks=())
+    cluster.do(cluster.leader.writer.update(lambda snapshot: submit(snapshot, now=time.time())[0]))
 
 
 def is_scheduled(cluster: UserCluster, service_id: str) -> bool:
