@@ -53,7 +53,7 @@ def _switch(flag: str, field: str, *, help: str) -> Callable[[Callable[..., Any]
 @click.option("--http-port", type=_PORT, help="Published port for HTTP (default: 80)")
 @click.option("--https-port", type=_PORT, help="Published port for HTTPS (default: 443)")
 @_switch("--access-log", "has_access_log", help="Log every request, for `pyswarm route logs`")
-@_switch("--encrypted", "is_encrypted", help="Encrypt the traffic between the proxy and tasks on other nodes")
+@_switch("--encrypted", "is_encrypted", help="Never reach tasks on other nodes over an unencrypted path")
 @click.option(
     "--trusted-proxies",
     "trusted",
