@@ -33,8 +33,8 @@ _CLUSTER: Mapping[str, Lazy] = {
 
 _ALL: Mapping[str, Lazy] = {
     **_CLUSTER,
-    "up": Lazy(".projects.up:up", "Build and deploy the Compose project in this folder"),
-    "down": Lazy(".projects.down:down", "Remove the services and networks of a Compose project"),
+    "up": Lazy(".compose.up:up", "Build and deploy the Compose project in this folder"),
+    "down": Lazy(".compose.down:down", "Remove the services and networks of a Compose project"),
     "compose": Lazy(".compose.compose:compose", "Manage the project in this folder, as Docker Compose does"),
     "run": Lazy(".containers.run:run_container", "Run a container on this node, with or without a cluster"),
     "ps": Lazy(".containers.container:list_containers", "List this node's containers (for a project: `compose ps`)"),

@@ -81,9 +81,6 @@ class Settings:
             self.context.announce()
 
 
-pass_settings = click.make_pass_decorator(Settings)
-
-
 def select_settings(*, root: str, host: str, context: str, node: str = "") -> Settings:
     """Choose the cluster and the node. Raises InvalidArgument or FailedPrecondition for a `node` outside a lab."""
     settings = _select_cluster(root=root, host=host, context=context)

@@ -6,8 +6,8 @@ those methods on the thread of `loop_thread.py`. The package `pyswarm` itself ex
 
 from pyswarm.cli.api.client import Client, connect
 from pyswarm.cli.api.execution import ExecResult
-from pyswarm.cli.commands.projects.up_result import UpResult
-from pyswarm.cli.projects.summary import Summary
+from pyswarm.cli.library.projects.summary import Summary
+from pyswarm.cli.library.up.result import UpResult
 from pyswarm.cli.records import ServiceRow, StackChange, TaskList
 from pyswarm.proto.v1.control_pb2 import ClusterEvent
 from pyswarm.proto.v1.logs_pb2 import LogMessage

@@ -21,24 +21,24 @@ from pyswarm.cli.api.resources import ResourceClient
 from pyswarm.cli.client import control, event_following
 from pyswarm.cli.client.nodes.requirements import unmet_needs
 from pyswarm.cli.client.relay import RelayClient
-from pyswarm.cli.commands.deployed_routes import echo_overview, wait_until_served
 from pyswarm.cli.commands.following import wait_for_goals
-from pyswarm.cli.commands.optimistic_update import update_with_retry
-from pyswarm.cli.commands.projects.plan import UpOptions
-from pyswarm.cli.commands.projects.up_result import UpResult
 from pyswarm.cli.commands.services.changes import scale_to, submit_change
-from pyswarm.cli.commands.services.image_pinning import pin_images
 from pyswarm.cli.commands.services.logs import find_log_sources, read_logs
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.commands.stacks.deploy import submit_stack
-from pyswarm.cli.commands.stacks.inputs import Inputs
-from pyswarm.cli.commands.stacks.release_waits import routed_services, wait_for_success
-from pyswarm.cli.commands.stacks.request import read_request
 from pyswarm.cli.flags.service_spec import new_spec
-from pyswarm.cli.progress.follow import prepare_goal
-from pyswarm.cli.projects.building.builds import ImageBuild
-from pyswarm.cli.projects.images import build_images, find_images
-from pyswarm.cli.projects.summary import Summary
+from pyswarm.cli.library.optimistic_update import update_with_retry
+from pyswarm.cli.library.projects.building.builds import ImageBuild
+from pyswarm.cli.library.projects.images import build_images, find_images
+from pyswarm.cli.library.projects.summary import Summary
+from pyswarm.cli.library.services.image_pinning import pin_images
+from pyswarm.cli.library.stacks.inputs import Inputs
+from pyswarm.cli.library.stacks.request import read_request
+from pyswarm.cli.library.up.plan import UpOptions
+from pyswarm.cli.library.up.result import UpResult
+from pyswarm.cli.library.waits.releases import routed_services, wait_for_success
+from pyswarm.cli.library.waits.routes import echo_overview, wait_until_served
+from pyswarm.cli.library.waits.services import prepare_goal
 from pyswarm.cli.records import ServiceRow, StackChange, StackResult
 from pyswarm.cli.settings import Settings, select_settings
 from pyswarm.common.clients.image_pinning import ALWAYS, NEVER

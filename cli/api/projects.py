@@ -9,17 +9,17 @@ from msgspec.structs import replace
 
 from pyswarm.cli.api.arguments import FilePath, require_strings
 from pyswarm.cli.api.remedies import UP_FLAGS, naming_arguments
+from pyswarm.cli.commands.compose.up import Questions, attempt_up, describe_uploads
 from pyswarm.cli.commands.following import passing_cancellation
-from pyswarm.cli.commands.projects.plan import UpOptions
-from pyswarm.cli.commands.projects.up import Questions, attempt_up, describe_uploads
-from pyswarm.cli.commands.projects.up_result import UpResult
-from pyswarm.cli.commands.projects.written_files import describe_loss
+from pyswarm.cli.compose.conventions.model import Project
 from pyswarm.cli.compose.loader.limits import DEPTH_MAX, VALUES_MAX
-from pyswarm.cli.compose.project.model import Project
-from pyswarm.cli.projects.discovery import STDIN, compose_file_above
-from pyswarm.cli.projects.loading import ProjectOptions, load_project
-from pyswarm.cli.projects.selection import is_switched_on
-from pyswarm.cli.projects.summary import Summary
+from pyswarm.cli.library.projects.discovery import STDIN, compose_file_above
+from pyswarm.cli.library.projects.loading import ProjectOptions, load_project
+from pyswarm.cli.library.projects.selection import is_switched_on
+from pyswarm.cli.library.projects.summary import Summary
+from pyswarm.cli.library.up.plan import UpOptions
+from pyswarm.cli.library.up.result import UpResult
+from pyswarm.cli.library.up.written_files import describe_loss
 from pyswarm.cli.settings import Settings
 from pyswarm.common.rules.releases import describe_overwriting
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument

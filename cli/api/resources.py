@@ -13,11 +13,11 @@ from pyswarm.cli.client.storage import stack_volumes
 from pyswarm.cli.client.storage.stack_volumes import StackVolume
 from pyswarm.cli.client.storage.volume_lookup import no_such_cluster_volume
 from pyswarm.cli.client.storage.volumes import VolumesClient
-from pyswarm.cli.commands.nodes.roles import wait_for_roles
 from pyswarm.cli.commands.nodes.update import update_node_spec
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
-from pyswarm.cli.commands.task_waits import wait_until_drained
 from pyswarm.cli.flags.networks import parse_subnets
+from pyswarm.cli.library.waits.roles import wait_for_roles
+from pyswarm.cli.library.waits.tasks import wait_until_drained
 from pyswarm.common.validation.secrets_configs import validate_payload
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.networks import OVERLAY, NetworkSpec

@@ -29,7 +29,7 @@ from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import registry_pb2, types_pb2
 
 if TYPE_CHECKING:
-    from pyswarm.cli.library.releases import Releases
+    from pyswarm.cli.client.releases import Releases
     from pyswarm.common.backup.metadata import BackupMetadata
     from pyswarm.proto.v1 import control_pb2_grpc, logs_pb2, logs_pb2_grpc, raft_pb2, raft_pb2_grpc
 
@@ -283,7 +283,7 @@ class ControlClient:
 
     @property
     def releases(self) -> "Releases":
-        from pyswarm.cli.library.releases import Releases
+        from pyswarm.cli.client.releases import Releases
 
         return Releases(self.channel)
 

@@ -1,1 +1,7 @@
-"""The commands: each parses its arguments, calls the cluster and passes the result to `view`, which formats it."""
+"""The commands: each parses its arguments, calls `library` or `client`, and prints the result with `view`."""
+
+import click
+
+from pyswarm.cli.settings import Settings
+
+pass_settings = click.make_pass_decorator(Settings)

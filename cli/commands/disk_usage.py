@@ -8,10 +8,11 @@ from pyswarm.cli.client.local.runtime import connect_runtime
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.tasks.containers import connect_containers
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.images.build_cache import cache_records
 from pyswarm.cli.commands.shared import echo_list, echo_objects, format_option
 from pyswarm.cli.commands.volumes.cluster_lists import show_disk_usage_of_nodes
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.containers.container_rows import container_rows
 from pyswarm.cli.view.disk_usage import (
     CONTAINER_COLUMNS,

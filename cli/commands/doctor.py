@@ -9,6 +9,7 @@ import click
 from pyswarm.cli.client.local.local_only import require_inside_node, require_local_node
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.doctor.alert_findings import alert_findings
 from pyswarm.cli.doctor.backup_findings import (
     btrfs_findings,
@@ -21,7 +22,7 @@ from pyswarm.cli.doctor.facts import Finding
 from pyswarm.cli.doctor.machine_findings import apparmor_findings, machine_findings
 from pyswarm.cli.doctor.redundancy_findings import redundancy_findings
 from pyswarm.cli.failure import EXIT_FAILURE
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.node.addresses import with_port
 from pyswarm.proto.errors import InvalidArgument

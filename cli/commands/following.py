@@ -10,11 +10,11 @@ import click
 
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.run import run
-from pyswarm.cli.commands.deployed_routes import echo_acme_terms, echo_routes
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.failure import EXIT_FAILURE
 from pyswarm.cli.flags.waiting import wait_timeout_seconds
-from pyswarm.cli.progress.follow import follow
+from pyswarm.cli.library.waits.routes import echo_acme_terms, echo_routes
+from pyswarm.cli.library.waits.services import follow
 from pyswarm.cli.progress.reporter import Reporter
 from pyswarm.common.concurrency.timeouts import time_limit_at
 from pyswarm.common.rules.convergence.model import Goal

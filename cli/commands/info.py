@@ -12,8 +12,9 @@ from pyswarm.cli.client.local.runtime_summary import runtime_summary
 from pyswarm.cli.client.local.supervisor import STATUS_TIMEOUT_SECONDS, ask
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import echo_formatted, object_format_option
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.cluster.info import (
     engine_node_settings_info,
     info_text,

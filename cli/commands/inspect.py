@@ -14,9 +14,10 @@ from pyswarm.cli.client.storage.volume_lookup import VolumeLookup
 from pyswarm.cli.client.tasks.containers import connect_containers, is_standalone
 from pyswarm.cli.client.tasks.task_lookup import one_task
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.networks.inspect import inspect_network, with_container_networks
 from pyswarm.cli.commands.shared import echo_each_failure, echo_objects, object_format_option, run_for_each
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.images.local_images import image_json
 from pyswarm.common.clients.container_lookup import TaskNotHere
 from pyswarm.common.docker_api.cluster.node_json import node_json

@@ -4,7 +4,7 @@ import click
 
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.command_classes import Command
-from pyswarm.cli.commands.deployed_routes import echo_routes
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.following import (
     background_wait,
     follow_unless_detached,
@@ -12,8 +12,9 @@ from pyswarm.cli.commands.following import (
 )
 from pyswarm.cli.flags.waiting import wait_options
 from pyswarm.cli.input_files import read_bytes
-from pyswarm.cli.progress.follow import prepare_goal
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.library.waits.routes import echo_routes
+from pyswarm.cli.library.waits.services import prepare_goal
+from pyswarm.cli.settings import Settings
 from pyswarm.common.validation.secrets_configs import BYTES_MAX
 from pyswarm.proto.model.spec import route_secret_names
 

@@ -12,6 +12,7 @@ from pyswarm.cli.client.run import run
 from pyswarm.cli.client.storage.node_storage import prune_nodes
 from pyswarm.cli.client.tasks.containers import connect_containers
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.confirmation import InScript, confirm, force_or_yes_option
 from pyswarm.cli.commands.images.build_cache import prune_cache
 from pyswarm.cli.commands.images.prune import remove_images
@@ -19,7 +20,7 @@ from pyswarm.cli.commands.networks.network import remove_unused_networks
 from pyswarm.cli.commands.shared import collect_failures, echo_each_failure, parse_filters, prune_filter_option
 from pyswarm.cli.commands.volumes.cluster_lists import select_nodes
 from pyswarm.cli.commands.volumes.remove import remove_volumes, unused_volumes
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.images.image_gc import pruned_summary
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.filters import Filters

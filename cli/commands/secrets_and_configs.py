@@ -8,6 +8,7 @@ import click
 from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.run import query_with, run_with
 from pyswarm.cli.command_classes import CommandGroup
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.confirmation import InScript, confirm, force_or_yes_option
 from pyswarm.cli.commands.shared import (
     change_each,
@@ -26,7 +27,7 @@ from pyswarm.cli.flags.labels import parse_labels
 from pyswarm.cli.input_files import read_bytes
 from pyswarm.cli.lazy_group import Lazy
 from pyswarm.cli.output import echo_document
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.services.proxy_objects import is_proxy_payload
 from pyswarm.cli.view.services.secrets_and_configs import (
     CONFIG_COLUMNS,

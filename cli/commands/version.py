@@ -8,8 +8,9 @@ from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.local.runtime import runtime_version
 from pyswarm.cli.client.run import run_query
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import echo_formatted, object_format_option
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.pretty import render_fields
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.version import VERSION

@@ -11,8 +11,9 @@ from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.nodes.node_loss import change_request, predict_loss
 from pyswarm.cli.client.run import query_with
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import echo_formatted, echo_warnings, format_option
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.cluster.node_loss import loss_text, single_points_text, unchecked_text
 from pyswarm.cli.view.services.why import explanation_text
 from pyswarm.common.clock import SYSTEM_CLOCK

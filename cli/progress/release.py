@@ -2,7 +2,7 @@
 
 import sys
 
-from pyswarm.cli.library.releases import ReleaseProgress
+from pyswarm.cli.client.releases import ReleaseProgress
 from pyswarm.cli.progress.reporter import Reporter
 from pyswarm.common.printable import escape_line
 from pyswarm.proto.model.releases import Phase

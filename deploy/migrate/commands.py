@@ -12,10 +12,11 @@ import msgspec
 
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import CommandGroup
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.flags.types import whole_timeout
 from pyswarm.cli.lazy_group import Heading, Lazy
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.common.platforms import require_linux
 from pyswarm.common.values.volume_name import check_volume_name
 from pyswarm.deploy.migrate import going_back, switching

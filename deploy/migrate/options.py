@@ -10,7 +10,8 @@ import click
 from pyswarm.cli.client.local.local_only import require_inside_node
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import all_of
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.commands import pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.common.platforms import IS_LINUX
 from pyswarm.deploy.migrate.machines import LOCAL, connect_fleet
 from pyswarm.proto.errors import FailedPrecondition

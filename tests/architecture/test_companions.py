@@ -27,27 +27,27 @@ ALLOWED = {
         cli/dashboard/pages/services.py cli/records.py cli/view/services/service_rows.py manager/api/public.py
         manager/api/explain/events.py manager/api/explain/service_facts.py""",
     "host name, domain, drain delay and grace period, which are the whole task's": """
-        cli/commands/projects/options.py
-        cli/commands/task_waits.py common/rules/node_support/agent_features.py
+        cli/commands/compose/options.py
+        cli/library/waits/tasks.py common/rules/node_support/agent_features.py
         manager/core/dispatcher/networks/task_names.py manager/api/access/dns_names.py common/rules/tasks/stop_order.py
         manager/core/orchestrator/updates/connection_draining.py manager/core/orchestrator/reconcile.py""",
     "the check of the main program, which a sidecar's does not replace": "common/rules/convergence/watch.py",
     "the program that a group's members share, whatever their sidecars": """
         common/rules/tasks/member_groups.py manager/core/operations/shared_volumes.py""",
-    "the volumes that a step shares with the main container": "cli/projects/volumes/image_volumes.py",
+    "the volumes that a step shares with the main container": "cli/library/projects/volumes/image_volumes.py",
     "the stack's label, which the main container always has": """
         cli/commands/stacks/remove.py common/specs/storage/replica_volumes.py""",
     "the user namespace, which all containers of a task share": """
         common/rules/node_support/rootless.py manager/core/dispatcher/serving/messages.py""",
     "Engine nodes, which run no companions": "common/rules/node_support/engine_features.py",
     "keys that earlier releases ignored in the main container": """
-        cli/commands/stacks/request.py manager/api/needs.py manager/api/explain/privileges.py""",
+        cli/library/stacks/request.py manager/api/needs.py manager/api/explain/privileges.py""",
     "fast paths that first test for companions": """
         common/specs/privileges.py manager/core/dispatcher/assignments.py manager/core/scheduler/least_loaded.py""",
     "modules that go through the companions themselves": """
         cli/view/services/service_pretty.py common/clients/image_pinning.py common/docker_api/cluster/template_json.py
-        cli/projects/running/one_off.py common/specs/differences.py common/specs/devices/gpu_reservations.py
-        cli/projects/container_labels.py common/specs/quotas.py manager/api/access/quotas.py
+        cli/library/projects/running/one_off.py common/specs/differences.py common/specs/devices/gpu_reservations.py
+        cli/library/projects/container_labels.py common/specs/quotas.py manager/api/access/quotas.py
         manager/core/operations/defaults.py manager/core/releases/promotion.py
         cli/view/services/project_containers.py manager/core/orchestrator/updates/in_place.py""",
 }

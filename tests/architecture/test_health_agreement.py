@@ -12,8 +12,8 @@ from msgspec.structs import replace
 
 from pyswarm.cli.dashboard.pages.status import service_status
 from pyswarm.cli.dashboard.records import TaskCounts
+from pyswarm.cli.library.waits.services import observations_of
 from pyswarm.cli.metrics.exposition import render
-from pyswarm.cli.progress.follow import observations_of
 from pyswarm.cli.records import ServiceRow, TaskList, row_with_status
 from pyswarm.cli.view.services.service_rows import problem_lines, service_row
 from pyswarm.common.rules.convergence.model import Convergence, Goal, Observation, Timers

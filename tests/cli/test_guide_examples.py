@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from lib.source_checks.source import ROOT
 
-from pyswarm.cli.projects.loading import ProjectOptions, load_project, parse_project
+from pyswarm.cli.library.projects.loading import ProjectOptions, load_project, parse_project
 
 GUIDES = [
     ROOT / "docs/guides" / f"{name}.md"

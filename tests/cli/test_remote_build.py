@@ -10,7 +10,7 @@ import pytest
 
 from pyswarm.cli.client.builds.remote_build import _BuildSession, split_reply
 from pyswarm.cli.client.relay import MESSAGE_BYTES_MAX
-from pyswarm.cli.projects.building.dockerfile_reads import named_registries
+from pyswarm.cli.library.projects.building.dockerfile_reads import named_registries
 from pyswarm.cli.settings import Settings
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.v1 import build_pb2 as pb

@@ -9,7 +9,7 @@ from lib.pki.imported_cas import make_ca
 
 from pyswarm.cli.contexts import store
 from pyswarm.cli.contexts.credentials import Credentials
-from pyswarm.cli.projects.building.file_hashes import cache_directory, write_cache
+from pyswarm.cli.library.projects.building.file_hashes import cache_directory, write_cache
 from pyswarm.deploy.machines import records
 
 pytestmark = pytest.mark.kernel

@@ -3,15 +3,15 @@
 import click
 
 from pyswarm.cli.command_classes import Command, CommandGroup
-from pyswarm.cli.commands.projects.options import GROUP_OPTIONS_KEY, project_options
+from pyswarm.cli.commands.compose.options import GROUP_OPTIONS_KEY, project_options
 from pyswarm.cli.flags.unsupported import unsupported_option
 from pyswarm.cli.lazy_group import Heading, Lazy
-from pyswarm.cli.projects.loading import ProjectOptions
+from pyswarm.cli.library.projects.loading import ProjectOptions
 
 _LAZY = {
-    "up": Lazy(".projects.up:up", "Build and deploy the Compose project in this folder."),
+    "up": Lazy(".compose.up:up", "Build and deploy the Compose project in this folder."),
     "run": Lazy(".compose.run:run", "Run a one-off command in a new container of a service."),
-    "down": Lazy(".projects.down:down", "Remove the services and networks of a Compose project."),
+    "down": Lazy(".compose.down:down", "Remove the services and networks of a Compose project."),
     "ps": Lazy(".compose.ps:ps", "List the project's containers."),
     "ls": Lazy(".compose.ps:list_projects", "List the running projects."),
     "logs": Lazy(".compose.logs:logs", "Show the output of the project's containers."),

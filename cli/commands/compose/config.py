@@ -7,21 +7,21 @@ import click
 import yaml
 
 from pyswarm.cli.command_classes import Command, all_of
+from pyswarm.cli.commands.compose.options import group_options
 from pyswarm.cli.commands.compose.selection import load_services, services_argument
-from pyswarm.cli.commands.projects.options import group_options
 from pyswarm.cli.commands.shared import echo_warnings
+from pyswarm.cli.compose.conventions.long_syntax import with_long_syntax
+from pyswarm.cli.compose.conventions.model import Project
+from pyswarm.cli.compose.conventions.paths import rebased
 from pyswarm.cli.compose.document import Node, Scalar
-from pyswarm.cli.compose.project.long_syntax import with_long_syntax
-from pyswarm.cli.compose.project.model import Project
-from pyswarm.cli.compose.project.paths import rebased
 from pyswarm.cli.compose.reader import Section
 from pyswarm.cli.compose.serialize import serialize_tree
 from pyswarm.cli.compose.trees import map_at, services_of, table_node, text_node, with_entries, without_keys
 from pyswarm.cli.flags.unsupported import unsupported_option
+from pyswarm.cli.library.projects.building.builds import with_builds
+from pyswarm.cli.library.projects.mounts import DeployedMounts
+from pyswarm.cli.library.projects.pipeline import translate_project
 from pyswarm.cli.output import echo_document
-from pyswarm.cli.projects.building.builds import with_builds
-from pyswarm.cli.projects.mounts import DeployedMounts
-from pyswarm.cli.projects.pipeline import translate_project
 from pyswarm.cli.view.table import json_text
 
 _LISTS = ("services", "volumes", "networks", "profiles", "images", "environment")

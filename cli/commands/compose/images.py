@@ -9,19 +9,20 @@ from msgspec.structs import replace
 from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.run import run_with
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
+from pyswarm.cli.commands.compose.options import group_options
 from pyswarm.cli.commands.compose.selection import load_services, services_argument
-from pyswarm.cli.commands.projects.options import group_options
-from pyswarm.cli.commands.services.image_pinning import pin_images
-from pyswarm.cli.commands.services.registry_auth import available_logins
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
-from pyswarm.cli.compose.project.pull_policy import PullPolicy, pull_policy_of
-from pyswarm.cli.compose.project.shared_namespaces import running_services
+from pyswarm.cli.compose.conventions.pull_policy import PullPolicy, pull_policy_of
+from pyswarm.cli.compose.conventions.shared_namespaces import running_services
 from pyswarm.cli.compose.trees import nodes_at, services_of, text_at
 from pyswarm.cli.flags.unsupported import unsupported_option
-from pyswarm.cli.projects.building.builds import SERVICE, ImageBuild, with_builds
-from pyswarm.cli.projects.images import build_images, find_images
-from pyswarm.cli.projects.volumes.takeover import check_own
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.library.projects.building.builds import SERVICE, ImageBuild, with_builds
+from pyswarm.cli.library.projects.images import build_images, find_images
+from pyswarm.cli.library.projects.volumes.takeover import check_own
+from pyswarm.cli.library.services.image_pinning import pin_images
+from pyswarm.cli.library.services.registry_auth import available_logins
+from pyswarm.cli.settings import Settings
 from pyswarm.common.clients.image_offers import ResolvedImage
 from pyswarm.common.specs.start_dependencies import reachable
 from pyswarm.common.values.image_reference import is_pinned_from

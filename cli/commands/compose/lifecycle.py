@@ -9,6 +9,14 @@ from msgspec.structs import replace
 from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.run import run_with, with_client
 from pyswarm.cli.command_classes import Command, all_of
+from pyswarm.cli.commands import pass_settings
+from pyswarm.cli.commands.compose.options import (
+    accepts,
+    check_timeout,
+    discard_writes_option,
+    group_options,
+    timeout_option,
+)
 from pyswarm.cli.commands.compose.selection import (
     Selection,
     require_deployed,
@@ -19,25 +27,18 @@ from pyswarm.cli.commands.compose.selection import (
 from pyswarm.cli.commands.compose.undeployed import warn_of_undeployed_files
 from pyswarm.cli.commands.confirmation import yes_option
 from pyswarm.cli.commands.following import background_wait, run_and_follow
-from pyswarm.cli.commands.optimistic_update import update_with_retry
-from pyswarm.cli.commands.projects.options import (
-    accepts,
-    check_timeout,
-    discard_writes_option,
-    group_options,
-    timeout_option,
-)
-from pyswarm.cli.commands.projects.plan import DeployedStack, read_stack
-from pyswarm.cli.commands.projects.stopping import has_ended, stop_services
-from pyswarm.cli.commands.projects.written_files import confirm_discarding, continuing_service_ids, describe_writes
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.flags.waiting import wait_options, wait_timeout_option
-from pyswarm.cli.progress.follow import follow
+from pyswarm.cli.library.optimistic_update import update_with_retry
+from pyswarm.cli.library.projects.running.members import check_not_paused, members_of
+from pyswarm.cli.library.projects.selection import in_dependency_order, with_restarted_dependents
+from pyswarm.cli.library.projects.volumes.image_volumes import Origins, replica_volumes
+from pyswarm.cli.library.stacks.stopping import has_ended, stop_services
+from pyswarm.cli.library.up.plan import DeployedStack, read_stack
+from pyswarm.cli.library.up.written_files import confirm_discarding, continuing_service_ids, describe_writes
+from pyswarm.cli.library.waits.services import follow
 from pyswarm.cli.progress.reporter import Reporter
-from pyswarm.cli.projects.running.members import check_not_paused, members_of
-from pyswarm.cli.projects.selection import in_dependency_order, with_restarted_dependents
-from pyswarm.cli.projects.volumes.image_volumes import Origins, replica_volumes
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.common.specs.quotas import default_warnings
 from pyswarm.common.specs.start_dependencies import with_dependencies
 from pyswarm.proto.model.objects import Service

@@ -10,15 +10,16 @@ import click
 
 from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
+from pyswarm.cli.commands.compose.log_names import LogNames, write_log_message
+from pyswarm.cli.commands.compose.options import group_options
 from pyswarm.cli.commands.compose.selection import find_tasks, index_option, select, services_argument
-from pyswarm.cli.commands.projects.options import group_options
 from pyswarm.cli.commands.services.logs import read_logs, run_until_end, tail_option
 from pyswarm.cli.commands.shared import echo_stderr, log_time_options, tail_count
 from pyswarm.cli.flags.since import parse_since
-from pyswarm.cli.projects.running.log_names import LogNames, write_log_message
-from pyswarm.cli.projects.running.members import members_of
+from pyswarm.cli.library.projects.running.members import members_of
 from pyswarm.cli.records import ServiceRow, TaskList
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.concurrency.dedicated_task import unwrapping_task_group
 from pyswarm.proto.errors import Unavailable

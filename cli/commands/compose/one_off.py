@@ -14,7 +14,7 @@ from pyswarm.cli.client.tasks.terminal import raw_terminal, terminal_size
 from pyswarm.cli.commands.containers.attach import PROXIED_SIGNALS
 from pyswarm.cli.commands.containers.stdio_stream import connect_stdio
 from pyswarm.cli.commands.shared import echo_stderr
-from pyswarm.cli.projects.running.one_off import JobOptions
+from pyswarm.cli.library.projects.running.one_off import JobOptions
 from pyswarm.cli.settings import Settings
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.printable import escape_line

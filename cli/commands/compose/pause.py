@@ -11,10 +11,11 @@ from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.relay import RelayClient
 from pyswarm.cli.client.run import run_with
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
+from pyswarm.cli.commands.compose.options import group_options
 from pyswarm.cli.commands.compose.selection import Selection, find_tasks, main_members, select, services_argument
-from pyswarm.cli.commands.projects.options import group_options
 from pyswarm.cli.commands.shared import echo_stderr
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.logs import task_name
 from pyswarm.cli.view.services.project_containers import container_state
 from pyswarm.common.rules.tasks.pausing import is_paused

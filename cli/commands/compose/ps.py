@@ -9,8 +9,9 @@ import click
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.run import query_with
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
+from pyswarm.cli.commands.compose.options import group_options
 from pyswarm.cli.commands.compose.selection import find_tasks, select, services_argument
-from pyswarm.cli.commands.projects.options import group_options
 from pyswarm.cli.commands.shared import (
     echo_list,
     echo_stderr,
@@ -19,7 +20,7 @@ from pyswarm.cli.commands.shared import (
     parse_filters,
     quiet_option,
 )
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.services.project_containers import (
     CONTAINER_COLUMNS,
     PROJECT_COLUMNS,

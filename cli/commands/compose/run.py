@@ -12,31 +12,32 @@ from msgspec.structs import replace
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.tasks.terminal import require_raw_mode
 from pyswarm.cli.command_classes import COMMON_OPTIONS, OTHER_OPTIONS, Command, option_group
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.compose.one_off import OneOffRun
+from pyswarm.cli.commands.compose.options import group_options
+from pyswarm.cli.commands.compose.up import ask_and_run, confirm_uploads
 from pyswarm.cli.commands.confirmation import yes_option
 from pyswarm.cli.commands.containers.task_streams import run_stream
-from pyswarm.cli.commands.projects.conflicts import prepare_merges
-from pyswarm.cli.commands.projects.conversion import plan_conversions
-from pyswarm.cli.commands.projects.moved_folders import describe_moves
-from pyswarm.cli.commands.projects.options import group_options
-from pyswarm.cli.commands.projects.plan import DeployedStack, ProjectPlan, UpOptions
-from pyswarm.cli.commands.projects.planning import plan_project
-from pyswarm.cli.commands.projects.submission import Submitter
-from pyswarm.cli.commands.projects.up import ask_and_run, confirm_uploads
 from pyswarm.cli.commands.shared import echo_warnings
-from pyswarm.cli.commands.stacks.request import explaining_refusals
+from pyswarm.cli.compose.conventions.model import Project
 from pyswarm.cli.compose.dot_env import parse_dot_env_exactly
 from pyswarm.cli.compose.file_warnings import Warnings
-from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.reader import did_you_mean
 from pyswarm.cli.compose.trees import services_of
 from pyswarm.cli.input_files import read_text
-from pyswarm.cli.projects.loading import load_project
-from pyswarm.cli.projects.mounts import Upload
-from pyswarm.cli.projects.running.one_off import JobOptions, beside_services, guests_of, job_of, with_overrides
-from pyswarm.cli.projects.volumes.takeover import check_own
+from pyswarm.cli.library.projects.loading import load_project
+from pyswarm.cli.library.projects.mounts import Upload
+from pyswarm.cli.library.projects.running.one_off import JobOptions, beside_services, guests_of, job_of, with_overrides
+from pyswarm.cli.library.projects.volumes.takeover import check_own
+from pyswarm.cli.library.stacks.request import explaining_refusals
+from pyswarm.cli.library.up.conflicts import prepare_merges
+from pyswarm.cli.library.up.conversion import plan_conversions
+from pyswarm.cli.library.up.moved_folders import describe_moves
+from pyswarm.cli.library.up.plan import DeployedStack, ProjectPlan, UpOptions
+from pyswarm.cli.library.up.planning import plan_project
+from pyswarm.cli.library.up.submission import Submitter
 from pyswarm.cli.records import StackDeploy
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.specs.start_dependencies import with_dependencies
 from pyswarm.common.values.object_name import stack_service_name

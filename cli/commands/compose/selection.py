@@ -9,16 +9,16 @@ from msgspec.structs import replace
 
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.commands.shared import echo_warnings
-from pyswarm.cli.compose.project.model import Project
-from pyswarm.cli.compose.project.names import NAME_VARIABLE
-from pyswarm.cli.compose.project.shared_namespaces import running_services
+from pyswarm.cli.compose.conventions.model import Project
+from pyswarm.cli.compose.conventions.names import NAME_VARIABLE
+from pyswarm.cli.compose.conventions.shared_namespaces import running_services
 from pyswarm.cli.compose.reader import did_you_mean
 from pyswarm.cli.compose.trees import services_of
-from pyswarm.cli.projects.loading import ProjectOptions, load_project
-from pyswarm.cli.projects.running.exits import is_main_container
-from pyswarm.cli.projects.running.members import Member, member_by_name, members_of
-from pyswarm.cli.projects.selection import with_referenced
-from pyswarm.cli.projects.volumes.takeover import check_own
+from pyswarm.cli.library.projects.loading import ProjectOptions, load_project
+from pyswarm.cli.library.projects.running.exits import is_main_container
+from pyswarm.cli.library.projects.running.members import Member, member_by_name, members_of
+from pyswarm.cli.library.projects.selection import with_referenced
+from pyswarm.cli.library.projects.volumes.takeover import check_own
 from pyswarm.cli.records import ServiceRow, TaskList
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, InvalidStackFile, NotFound
 

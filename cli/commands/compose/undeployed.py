@@ -5,11 +5,11 @@ from collections.abc import Collection
 from typing import Final
 
 from pyswarm.cli.client.control import ControlClient
-from pyswarm.cli.commands.projects.plan import UpOptions
-from pyswarm.cli.commands.projects.planning import plan_project
 from pyswarm.cli.commands.shared import echo_warnings
-from pyswarm.cli.compose.project.model import Project
-from pyswarm.cli.compose.project.shared_namespaces import running_services
+from pyswarm.cli.compose.conventions.model import Project
+from pyswarm.cli.compose.conventions.shared_namespaces import running_services
+from pyswarm.cli.library.up.plan import UpOptions
+from pyswarm.cli.library.up.planning import plan_project
 from pyswarm.cli.settings import Settings
 from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.errors import SwarmError

@@ -11,12 +11,13 @@ from msgspec.structs import replace
 from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.run import run_with
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
+from pyswarm.cli.commands.compose.down import down
+from pyswarm.cli.commands.compose.options import group_options
 from pyswarm.cli.commands.compose.selection import Selection, find_tasks, main_members, require_deployed, select
-from pyswarm.cli.commands.projects.down import down
-from pyswarm.cli.commands.projects.options import group_options
-from pyswarm.cli.projects.running.exits import ContainerExit, exits_of, has_pending_exit, superseded_ids
-from pyswarm.cli.projects.running.members import Member
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.library.projects.running.exits import ContainerExit, exits_of, has_pending_exit, superseded_ids
+from pyswarm.cli.library.projects.running.members import Member
+from pyswarm.cli.settings import Settings
 from pyswarm.common.concurrency.retry import retry_while_unavailable
 from pyswarm.common.printable import escape_line
 from pyswarm.proto.errors import FailedPrecondition

@@ -1,4 +1,4 @@
-"""`pyswarm compose watch`: run `up` after each change. cli/projects/running/watching.py says which files count."""
+"""`pyswarm compose watch`: run `up` after each change. library/projects/running/watching.py says which files count."""
 
 import os
 import sys
@@ -9,14 +9,14 @@ from typing import Final
 import click
 
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands.compose.options import group_options
 from pyswarm.cli.commands.compose.selection import load_services, services_argument
-from pyswarm.cli.commands.projects.options import group_options
-from pyswarm.cli.commands.projects.up import up
+from pyswarm.cli.commands.compose.up import up
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
-from pyswarm.cli.compose.project.model import Project
+from pyswarm.cli.compose.conventions.model import Project
 from pyswarm.cli.compose.trees import nodes_at, text_at
 from pyswarm.cli.failure import explain
-from pyswarm.cli.projects.running.watching import (
+from pyswarm.cli.library.projects.running.watching import (
     Stamps,
     WatchedPath,
     changed_paths,

@@ -7,6 +7,7 @@ import click
 from pyswarm.cli.client.run import run_query
 from pyswarm.cli.client.tasks.containers import connect_containers
 from pyswarm.cli.command_classes import CommandGroup
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import (
     echo_list,
     filter_option,
@@ -16,7 +17,7 @@ from pyswarm.cli.commands.shared import (
     quiet_option,
 )
 from pyswarm.cli.lazy_group import Heading, Lazy
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.containers.container_rows import (
     CONTAINER_COLUMNS,
     SIZE_COLUMNS,

@@ -10,9 +10,10 @@ from pyswarm.cli.client.event_following import follow_events
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.tasks.containers import connect_containers
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import echo_event, event_bounds_options, filter_option, format_option, parse_filters
 from pyswarm.cli.flags.since import parse_since
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.common.clients.container_lookup import add_current_ids
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.events import event_json, matches_filters

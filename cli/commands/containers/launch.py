@@ -16,6 +16,7 @@ from pyswarm.cli.client.run import run, run_with
 from pyswarm.cli.client.tasks.containers import connect_containers
 from pyswarm.cli.client.tasks.terminal import raw_terminal, terminal_size
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.containers.attach import PROXIED_SIGNALS, detach_keys_option
 from pyswarm.cli.commands.containers.standalone import standalone_id, wait_for_lab_ports
 from pyswarm.cli.commands.containers.stdio_stream import stream_stdio
@@ -24,7 +25,7 @@ from pyswarm.cli.failure import explain
 from pyswarm.cli.flags.run.spec import STREAMS, Caller, attached_streams, new_container
 from pyswarm.cli.input_files import read_text
 from pyswarm.cli.progress.pull import PullLines
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.common.docker_api.failed_start import failed_start_status, in_docker_wording
 from pyswarm.common.rules.node_support.kernel_support import warnings_of
 from pyswarm.common.values.detach_keys import DetachKeys, parse_keys

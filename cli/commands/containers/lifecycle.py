@@ -8,9 +8,10 @@ import click
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.tasks.containers import ContainersClient, connect_containers
 from pyswarm.cli.command_classes import Command, all_of
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import change_each, echo_each_failure
 from pyswarm.cli.flags.types import STOP_TIMEOUT
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.proto.errors import SwarmError
 
 stop_options = all_of(

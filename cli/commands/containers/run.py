@@ -9,9 +9,10 @@ from typing import Any, Final
 import click
 
 from pyswarm.cli.command_classes import COMMON_OPTIONS, OTHER_OPTIONS, Command, option_group
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.flags.option_table import with_option_groups, with_options
 from pyswarm.cli.flags.run.options import CREATE_GROUPS, UNSUPPORTED
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.common.values.detach_keys import DEFAULT_KEYS
 
 _OPTIONS_BEFORE_ARGUMENTS: Final = {"allow_interspersed_args": False, "help_option_names": ["--help"]}

@@ -10,12 +10,13 @@ from pyswarm.cli.client.local.standalone import StandaloneClient, connect_standa
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.tasks.containers import connect_containers
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.containers.lifecycle import stop_options
 from pyswarm.cli.commands.shared import collect_failures, echo_each_failure, echo_warnings
 from pyswarm.cli.flags.option_table import with_options
 from pyswarm.cli.flags.run.options import LIMITS
 from pyswarm.cli.flags.run.spec import update_body
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.containers.container_rows import published_ports
 from pyswarm.common.docker_api.container_body.limits import restart_of, tuning_of, updated_limits
 from pyswarm.common.docker_api.json_object import JsonObject

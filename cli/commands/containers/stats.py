@@ -12,10 +12,11 @@ from pyswarm.cli.client.relay import RelayClient
 from pyswarm.cli.client.run import run, run_with
 from pyswarm.cli.client.tasks.containers import ContainersClient, connect_containers
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.containers.remote_fallback import on_container_or_task
 from pyswarm.cli.commands.shared import echo_list, format_option, no_trunc_option
 from pyswarm.cli.output import write_raw
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.containers.container_stats import (
     PRESSURE_COLUMNS,
     STATS_COLUMNS,

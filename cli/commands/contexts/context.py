@@ -6,6 +6,7 @@ from typing import Any
 import click
 
 from pyswarm.cli.command_classes import CommandGroup
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import (
     echo_each_failure,
     echo_list,
@@ -18,14 +19,7 @@ from pyswarm.cli.contexts.certificates import load_key, validity_of
 from pyswarm.cli.contexts.deployment_keys import record_key_of
 from pyswarm.cli.contexts.store import context_names, load_context, remove_context, set_current_context
 from pyswarm.cli.lazy_group import Lazy
-from pyswarm.cli.settings import (
-    DEFAULT_CONTEXT,
-    SelectedContext,
-    Settings,
-    current_context,
-    pass_settings,
-    select_settings,
-)
+from pyswarm.cli.settings import DEFAULT_CONTEXT, SelectedContext, Settings, current_context, select_settings
 from pyswarm.cli.view.cluster.contexts import CONTEXT_COLUMNS, context_row
 from pyswarm.cli.view.table import Row
 from pyswarm.common.docker_api.times import rfc3339_micros

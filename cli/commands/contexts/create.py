@@ -11,13 +11,14 @@ from msgspec.structs import replace
 
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.contexts.addresses import SSH_SCHEME, SshDestination, parse_address, parse_ssh_destination
 from pyswarm.cli.contexts.credentials import parse_credentials
 from pyswarm.cli.contexts.enrollment import create_from_credentials, create_from_invitation, invite_over_ssh
 from pyswarm.cli.contexts.store import check_name_is_free, select_if_first
 from pyswarm.cli.input_files import TEXT_BYTES_MAX, decode_token, read_bytes
-from pyswarm.cli.settings import SelectedContext, Settings, pass_settings
+from pyswarm.cli.settings import SelectedContext, Settings
 from pyswarm.cli.view.cluster.contexts import identity_text
 from pyswarm.common.pki.invitation import parse_invitation
 from pyswarm.proto.codec.messages import from_message

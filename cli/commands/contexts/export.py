@@ -9,12 +9,13 @@ import click
 from pyswarm.cli.atomic_file import write_private_files
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.contexts.context import named_or_current_context
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.contexts.certificates import validity_of
 from pyswarm.cli.contexts.enrollment import docker_files
 from pyswarm.cli.contexts.store import load_context
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.cluster.contexts import format_date
 
 _DOCKER_TLS_PORT: Final = 2376

@@ -8,13 +8,14 @@ from msgspec.structs import replace
 
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.contexts.context import named_or_current_context
 from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.contexts.addresses import parse_address, parse_ssh_destination
 from pyswarm.cli.contexts.credentials import format_credentials
 from pyswarm.cli.contexts.enrollment import updated_config
 from pyswarm.cli.contexts.store import load_context, replace_context
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.common.pki.join_token import DIGEST_LENGTH
 from pyswarm.proto.errors import InvalidArgument
 

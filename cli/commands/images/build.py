@@ -5,8 +5,9 @@ from typing import Any
 import click
 
 from pyswarm.cli.command_classes import COMMON_OPTIONS, Command, Decorator, option_group
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.flags.unsupported import unsupported_option
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 
 _ATTESTATIONS = "pyswarm builds images without attestations."
 

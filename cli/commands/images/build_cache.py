@@ -8,10 +8,11 @@ from pyswarm.cli.client.builds.build import builder_of
 from pyswarm.cli.client.local.runtime import runtime_channel
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import CommandGroup
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.confirmation import InScript, confirm, force_or_yes_option
 from pyswarm.cli.commands.shared import echo_list, format_option, no_trunc_option, parse_filters
 from pyswarm.cli.lazy_group import Lazy
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.images.build_cache import CACHE_COLUMNS, cache_rows
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.prune import (

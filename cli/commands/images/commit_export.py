@@ -15,7 +15,8 @@ from pyswarm.cli.client.local.runtime import CALL_TIMEOUT_SECONDS, CHUNK_BYTES, 
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.tasks.containers import connect_containers
 from pyswarm.cli.command_classes import Command
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.commands import pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.common.docker_api.build import committed_config
 from pyswarm.common.printable import escape_line
 from pyswarm.common.rpc.client import open_unix_channel

@@ -8,6 +8,7 @@ import click
 from pyswarm.cli.client.local.runtime import RuntimeClient, connect_runtime, find_image
 from pyswarm.cli.client.run import query_with, run, run_query, run_with
 from pyswarm.cli.command_classes import CommandGroup
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import (
     echo_each_failure,
     echo_list,
@@ -23,7 +24,7 @@ from pyswarm.cli.commands.shared import (
 )
 from pyswarm.cli.lazy_group import Heading, Lazy
 from pyswarm.cli.progress.pull import PullLines
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.images.history import COLUMNS as HISTORY_COLUMNS
 from pyswarm.cli.view.images.history import history_rows
 from pyswarm.cli.view.images.local_images import (

@@ -12,8 +12,9 @@ from pyswarm.cli.client.local.local_socket import is_served
 from pyswarm.cli.client.local.runtime import connect_runtime
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import echo_list, format_option
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.images.logins import (
     CLUSTER_LOGIN_COLUMNS,
     NODE_LOGIN_COLUMNS,

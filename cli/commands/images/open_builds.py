@@ -8,8 +8,9 @@ import click
 from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, connect
 from pyswarm.cli.client.run import run_with
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import echo_list, echo_warnings, format_option
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.cli.view.table import Row, column
 from pyswarm.common.clock import SYSTEM_CLOCK

@@ -9,10 +9,11 @@ from pyswarm.cli.client.local.runtime import connect_runtime, report_event
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.tasks.containers import connect_containers
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.confirmation import InScript, confirm, force_or_yes_option
 from pyswarm.cli.commands.images.build_cache import cache_records
 from pyswarm.cli.commands.shared import echo_each_failure, parse_filters, prune_filter_option
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.prune import (

@@ -15,8 +15,8 @@ from pyswarm.cli.client.builds.remote_build import RemoteBuilder
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.commands.images.cluster_images import image_offers
 from pyswarm.cli.commands.shared import echo_warnings
+from pyswarm.cli.library.projects.building.dockerfile_reads import named_registries
 from pyswarm.cli.progress.build_display import BuildDisplay
-from pyswarm.cli.projects.building.dockerfile_reads import named_registries
 from pyswarm.cli.settings import Settings
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import SwarmError

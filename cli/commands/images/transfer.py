@@ -13,9 +13,10 @@ from pyswarm.cli.client.local.local_only import reaches_node
 from pyswarm.cli.client.local.runtime import connect_runtime
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.flags.unsupported import unsupported_option
 from pyswarm.cli.progress.pull import PullLines
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.images.local_images import StoredImage
 from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.proto.errors import InvalidArgument

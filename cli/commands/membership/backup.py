@@ -19,11 +19,12 @@ from pyswarm.cli.client.local.local_only import require_inside_node, require_loc
 from pyswarm.cli.client.local.supervisor import ask
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import address_options, echo_stderr, echo_warnings
 from pyswarm.cli.flags.ca import external_ca_option
 from pyswarm.cli.flags.ca_files import restored_ca_options
 from pyswarm.cli.input_files import decode_token, read_bytes
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.cluster.after_restore import missing_images_step, paused_automation_text
 from pyswarm.cli.view.cluster.membership import restored, stranded_volumes_text
 from pyswarm.cli.view.volumes.backup_targets import steps_after_restore

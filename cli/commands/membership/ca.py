@@ -7,10 +7,11 @@ import click
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.run import run_query
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.flags.ca import external_ca_option
 from pyswarm.cli.flags.types import DURATION
 from pyswarm.cli.flags.waiting import wait_options
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 
 
 @click.command(cls=Command, help="Display or rotate the root CA certificate.")

@@ -8,7 +8,8 @@ from pyswarm.cli.atomic_file import write_private_files
 from pyswarm.cli.client.local.admin_certificate import docker_api_files
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.commands import pass_settings
+from pyswarm.cli.settings import Settings
 
 
 @click.command(

@@ -17,12 +17,13 @@ from pyswarm.cli.client.nodes.join import (
 )
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import OTHER_OPTIONS, Command, option_group
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.membership.if_needed import check_existing_node, check_flags_match, is_option_set
 from pyswarm.cli.commands.shared import address_options, echo_stderr
 from pyswarm.cli.flags.ca import external_ca_option
 from pyswarm.cli.flags.labels import parse_labels
 from pyswarm.cli.flags.types import AVAILABILITY, DURATION
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.cli.view.cluster.membership import how_to_unlock, initialized, only_manager, stranded_volumes_text
 from pyswarm.common.clients.ca_status import external_ca_warnings

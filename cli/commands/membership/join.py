@@ -20,6 +20,7 @@ from pyswarm.cli.client.nodes.join import (
 )
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.membership.if_needed import check_connected, check_existing_node, is_option_set
 from pyswarm.cli.commands.shared import address_options, echo_stderr, echo_warnings
 from pyswarm.cli.doctor.moved_managers import probe_moved_managers
@@ -28,7 +29,7 @@ from pyswarm.cli.doctor.probe_paths import probe_paths
 from pyswarm.cli.flags.labels import parse_labels
 from pyswarm.cli.flags.types import AVAILABILITY, TIMEOUT
 from pyswarm.cli.input_files import decode_token, read_bytes
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.cluster.membership import joined
 from pyswarm.common.node.addresses import (
     InterfaceAddress,

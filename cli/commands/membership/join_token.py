@@ -6,8 +6,9 @@ from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.local.local_only import own_node_record
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import echo_warnings
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.cluster.membership import how_to_join
 from pyswarm.common.node.advertising import lost_address_warning
 from pyswarm.proto.errors import Unavailable

@@ -12,9 +12,10 @@ from pyswarm.cli.client.nodes.drain import drain, drain_volumes
 from pyswarm.cli.client.nodes.join import REPLY_TIMEOUT_SECONDS
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.flags.types import TIMEOUT
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.common.clients.pool_volumes import active_pool_volumes, check_may_leave
 from pyswarm.common.node.data_root import has_pool_files
 from pyswarm.common.node.kept_volumes import read_kept_volumes

@@ -5,8 +5,9 @@ import click
 from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.run import run_with
 from pyswarm.cli.command_classes import CommandGroup
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import echo_formatted, format_option
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.cluster.raft import raft_json, raft_text, why_no_quorum
 from pyswarm.proto.errors import Unavailable
 

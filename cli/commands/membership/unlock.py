@@ -12,9 +12,10 @@ from pyswarm.cli.client.local.local_only import require_local_node
 from pyswarm.cli.client.local.supervisor import ask
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.input_files import decode_token
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.cluster.membership import how_to_unlock
 from pyswarm.common.pki.unlock_key import parse_unlock_key
 from pyswarm.proto.errors import FailedPrecondition

@@ -9,10 +9,11 @@ from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.networking.floating_address import set_floating_address
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.flags.ca import external_ca_option
 from pyswarm.cli.flags.types import DURATION
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.cluster.membership import how_to_unlock
 from pyswarm.cli.view.cluster.nodes import plain_label
 from pyswarm.common.printable import escape_line

@@ -8,8 +8,9 @@ from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.monitoring.alerts import list_alerts
 from pyswarm.cli.client.run import query_with
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import echo_list, echo_warnings, format_option
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.cluster.alerts import ALERT_COLUMNS, alert_row, alerts_text, delivery_problem
 from pyswarm.common.alerts.catalogue import CLUSTER, new_alert
 from pyswarm.common.clock import SYSTEM_CLOCK

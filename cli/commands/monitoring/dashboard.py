@@ -4,7 +4,8 @@ import click
 
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command, all_of
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.commands import pass_settings
+from pyswarm.cli.settings import Settings
 
 dashboard_options = all_of(
     click.option(

@@ -12,6 +12,7 @@ from pyswarm.cli.client.event_following import follow_events
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.tasks.task_lookup import one_task
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import (
     echo_event,
     echo_stderr,
@@ -21,7 +22,7 @@ from pyswarm.cli.commands.shared import (
     parse_filters,
 )
 from pyswarm.cli.flags.since import parse_since
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.services.proxy_objects import is_routine_proxy_event
 from pyswarm.common.clients.container_lookup import add_current_ids
 from pyswarm.common.clock import SYSTEM_CLOCK

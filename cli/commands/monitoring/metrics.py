@@ -5,13 +5,14 @@ import click
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.metrics.exposition import render
 from pyswarm.cli.metrics.grafana import dashboard_json
 from pyswarm.cli.metrics.readings import read_metrics
 from pyswarm.cli.metrics.rules import rules_yaml
 from pyswarm.cli.metrics.scraper import Scraper
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.proto.errors import InvalidArgument
 
 

@@ -10,6 +10,7 @@ from pyswarm.cli.client.monitoring.notifications import NotificationsClient, con
 from pyswarm.cli.client.monitoring.silences import SilencesClient, connect_silences
 from pyswarm.cli.client.run import query_with, run_with
 from pyswarm.cli.command_classes import CommandGroup
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import (
     change_each,
     collect_failures,
@@ -20,7 +21,7 @@ from pyswarm.cli.commands.shared import (
     quiet_option,
 )
 from pyswarm.cli.input_files import read_text
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.cluster.destinations import (
     DESTINATION_COLUMNS,
     SILENCE_COLUMNS,

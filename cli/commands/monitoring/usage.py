@@ -12,10 +12,10 @@ from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.monitoring.usage import get_usage, watch_usage
 from pyswarm.cli.client.run import run, run_query
 from pyswarm.cli.command_classes import Command
-from pyswarm.cli.commands import shared
+from pyswarm.cli.commands import pass_settings, shared
 from pyswarm.cli.commands.shared import echo_list, echo_stderr, format_option
 from pyswarm.cli.output import write_raw
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view import usage as view
 from pyswarm.common.printable import escape_line
 from pyswarm.proto.errors import InvalidArgument, Unavailable

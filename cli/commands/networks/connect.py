@@ -13,10 +13,11 @@ from pyswarm.cli.client.networking.node_networks import LiveContainer, live_cont
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.tasks.containers import connect_containers
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.flags.labels import parse_labels
 from pyswarm.cli.flags.networks import split_commas
 from pyswarm.cli.flags.unsupported import unsupported_option
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.common.docker_api.networks import PREDEFINED
 from pyswarm.common.rules.names.reference_resolution import (
     named_candidate,

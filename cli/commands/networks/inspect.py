@@ -12,6 +12,7 @@ from pyswarm.cli.client.networking.networks import connect_networks, is_in_a_clu
 from pyswarm.cli.client.networking.node_networks import LiveContainer, addresses_of, live_containers
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import (
     echo_each_failure,
     echo_objects,
@@ -19,7 +20,7 @@ from pyswarm.cli.commands.shared import (
     object_format_option,
     run_for_each,
 )
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.networks import Json, membership_json, memberships_json
 from pyswarm.common.clients.network_lookup import local_or_cluster
 from pyswarm.common.docker_api.networks import PREDEFINED, containers_in_view, containers_on, network_json

@@ -17,6 +17,7 @@ from pyswarm.cli.client.networking.local_networks import (
 from pyswarm.cli.client.networking.networks import connect_networks, is_in_a_cluster, no_such_network
 from pyswarm.cli.client.run import run, run_query
 from pyswarm.cli.command_classes import CommandGroup
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.confirmation import InScript, confirm, force_or_yes_option
 from pyswarm.cli.commands.shared import (
     collect_failures,
@@ -34,7 +35,7 @@ from pyswarm.cli.flags.networks import new_network
 from pyswarm.cli.flags.unsupported import unsupported_option
 from pyswarm.cli.lazy_group import Lazy
 from pyswarm.cli.records import NetworkList
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.networks import NETWORK_COLUMNS, TEMPLATE_COLUMNS, filter_networks, network_row
 from pyswarm.common.clients.network_lookup import local_or_cluster
 from pyswarm.common.clock import SYSTEM_CLOCK

@@ -7,8 +7,9 @@ import click
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.run import query_with
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import echo_each_failure, echo_objects, object_format_option, run_for_each
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.cluster.nodes import node_pretty
 from pyswarm.common.docker_api.cluster.node_json import node_json
 

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.run import run_query
 from pyswarm.cli.command_classes import CommandGroup
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import (
     echo_list,
     echo_warnings,
@@ -14,7 +15,7 @@ from pyswarm.cli.commands.shared import (
     quiet_option,
 )
 from pyswarm.cli.lazy_group import Heading, Lazy
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.cluster.nodes import node_columns, node_row, node_warnings
 from pyswarm.cli.view.cluster.unreachable_managers import unreachable_manager_warnings
 from pyswarm.cli.view.filters import filter_nodes

@@ -8,6 +8,7 @@ from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.nodes.reboots import RebootsClient
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.confirmation import confirm, yes_option
 from pyswarm.cli.commands.following import background_wait, run_and_follow
 from pyswarm.cli.commands.shared import echo_stderr
@@ -15,7 +16,7 @@ from pyswarm.cli.flags.types import TIMEOUT
 from pyswarm.cli.flags.waiting import wait_options
 from pyswarm.cli.progress.reboots import check_outcome, follow_reboot
 from pyswarm.cli.reboot_window import parse_window
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.cluster.reboots import preview_lines, status_lines, window_line
 from pyswarm.common.printable import escape_line
 from pyswarm.proto.model.objects import Node

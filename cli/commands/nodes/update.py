@@ -11,11 +11,10 @@ from pyswarm.cli.client.local.local_only import require_inside_node
 from pyswarm.cli.client.nodes.node_loss import change_request, predict_cost
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.confirmation import confirm, is_typed_at_shell, yes_option
 from pyswarm.cli.commands.following import background_wait, run_and_follow
 from pyswarm.cli.commands.membership.readdress import AddressChange, close_ports, readdress
-from pyswarm.cli.commands.nodes.roles import wait_for_roles
-from pyswarm.cli.commands.optimistic_update import update_with_retry
 from pyswarm.cli.commands.shared import (
     change_each,
     echo_each_failure,
@@ -23,11 +22,13 @@ from pyswarm.cli.commands.shared import (
     echo_warnings,
     run_for_each,
 )
-from pyswarm.cli.commands.task_waits import wait_until_drained
 from pyswarm.cli.flags.labels import parse_labels
 from pyswarm.cli.flags.types import AVAILABILITY, ROLE, TIMEOUT
 from pyswarm.cli.flags.waiting import is_wait_requested, wait_options
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.library.optimistic_update import update_with_retry
+from pyswarm.cli.library.waits.roles import wait_for_roles
+from pyswarm.cli.library.waits.tasks import wait_until_drained
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.cluster.node_loss import cost_warnings, demotion_note, stops_service
 from pyswarm.cli.view.services.moved_files import moved_files_notice
 from pyswarm.common.node.addresses import machine_addresses

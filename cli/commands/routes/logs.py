@@ -12,6 +12,7 @@ from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.networking.routes import RoutesClient
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import (
     echo_stderr,
     format_option,
@@ -19,7 +20,7 @@ from pyswarm.cli.commands.shared import (
     tail_count,
 )
 from pyswarm.cli.flags.since import parse_since
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.logs import write_chunks
 from pyswarm.cli.view.services.route_traffic import request_line
 from pyswarm.cli.view.table import render_list

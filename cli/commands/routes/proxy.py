@@ -6,10 +6,11 @@ from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.networking.routes import ProxyInfo, RoutesClient
 from pyswarm.cli.client.run import run_query
 from pyswarm.cli.command_classes import CommandGroup
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import echo_objects, object_format_option
 from pyswarm.cli.lazy_group import Lazy
 from pyswarm.cli.output import echo_document
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.services.routes import proxy_json, proxy_pretty
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.routes import PROXY_NAME

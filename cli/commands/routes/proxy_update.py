@@ -8,15 +8,16 @@ import click
 from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.networking.routes import RoutesClient
 from pyswarm.cli.command_classes import OTHER_OPTIONS, Command, option_group
-from pyswarm.cli.commands.deployed_routes import wait_for_settings
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.following import background_wait, run_and_follow
-from pyswarm.cli.commands.lab_ports import check_lab_route_ports
-from pyswarm.cli.commands.services.image_pinning import pin_images
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.flags.types import COUNT, TIMEOUT, Parsed
 from pyswarm.cli.flags.waiting import wait_options
 from pyswarm.cli.input_files import read_text
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.library.services.image_pinning import pin_images
+from pyswarm.cli.library.waits.lab_ports import check_lab_route_ports
+from pyswarm.cli.library.waits.routes import wait_for_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.services.routes import acme_email_warnings
 from pyswarm.common.values.route_options import parse_network
 from pyswarm.proto.errors import InvalidArgument

@@ -9,6 +9,7 @@ from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.networking.routes import RoutesClient
 from pyswarm.cli.client.run import run_query
 from pyswarm.cli.command_classes import CommandGroup
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import (
     echo_list,
     echo_stderr,
@@ -18,7 +19,7 @@ from pyswarm.cli.commands.shared import (
     parse_filters,
 )
 from pyswarm.cli.lazy_group import Lazy
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.services.route_traffic import TRAFFIC_COLUMNS, task_warnings
 from pyswarm.cli.view.services.routes import (
     CERTIFICATE_STATES,

@@ -13,21 +13,22 @@ from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.nodes.requirements import unmet_needs
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.following import follow_unless_detached, run_and_follow
-from pyswarm.cli.commands.kept_warnings import warning_about_kept_files
-from pyswarm.cli.commands.lab_ports import check_lab_ports
-from pyswarm.cli.commands.optimistic_update import update_with_retry
-from pyswarm.cli.commands.services.image_pinning import pin_images
-from pyswarm.cli.commands.services.registry_auth import logins_to_send
 from pyswarm.cli.commands.shared import echo_each_failure, echo_warnings, run_for_each
 from pyswarm.cli.flags.privileges import inline_seccomp_profiles
 from pyswarm.cli.flags.service_spec import changed_spec, scaled
 from pyswarm.cli.flags.values import parse_preference, parse_scale
 from pyswarm.cli.flags.waiting import wait_options
 from pyswarm.cli.input_files import read_text
-from pyswarm.cli.progress.follow import prepare_goal
+from pyswarm.cli.library.optimistic_update import update_with_retry
+from pyswarm.cli.library.services.image_pinning import pin_images
+from pyswarm.cli.library.services.registry_auth import logins_to_send
+from pyswarm.cli.library.volumes.kept_warnings import warning_about_kept_files
+from pyswarm.cli.library.waits.lab_ports import check_lab_ports
+from pyswarm.cli.library.waits.services import prepare_goal
 from pyswarm.cli.records import ServiceRow
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.common.clients.image_pinning import ALWAYS, NEVER, RELOADED
 from pyswarm.common.rules.convergence.model import Goal
 from pyswarm.common.rules.node_support.platforms import has_same_images, with_platforms

@@ -9,15 +9,15 @@ import click
 from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.nodes.requirements import unmet_needs
 from pyswarm.cli.commands.following import follow_unless_detached, run_and_follow
-from pyswarm.cli.commands.lab_ports import check_lab_ports
-from pyswarm.cli.commands.services.image_pinning import pin_images
-from pyswarm.cli.commands.services.registry_auth import logins_to_send
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.flags.env_file import parse_env_file
 from pyswarm.cli.flags.privileges import inline_seccomp_profiles
 from pyswarm.cli.flags.service_spec import new_spec
 from pyswarm.cli.flags.values import parse_preference
 from pyswarm.cli.input_files import read_text
+from pyswarm.cli.library.services.image_pinning import pin_images
+from pyswarm.cli.library.services.registry_auth import logins_to_send
+from pyswarm.cli.library.waits.lab_ports import check_lab_ports
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.images.local_images import split_reference
 from pyswarm.common.clients.image_pinning import ALWAYS, NEVER

@@ -8,6 +8,7 @@ from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.networking.networks import NetworksClient
 from pyswarm.cli.client.run import run_query
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import (
     echo_each_failure,
     echo_objects,
@@ -15,7 +16,7 @@ from pyswarm.cli.commands.shared import (
     run_for_each,
 )
 from pyswarm.cli.records import ServiceRow
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.services.service_pretty import service_pretty
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.cluster.service_json import service_json

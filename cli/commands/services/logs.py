@@ -10,10 +10,11 @@ from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.tasks.task_lookup import one_task
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import details_option, echo_stderr, log_time_options, no_trunc_option, tail_count
 from pyswarm.cli.flags.since import parse_since
 from pyswarm.cli.records import TaskList
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.logs import LogStyle, log_lines, origin_of, write_chunks
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.concurrency.timeouts import time_limit

@@ -7,6 +7,7 @@ import click
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.run import run_query
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import (
     echo_list,
     echo_stderr,
@@ -17,7 +18,7 @@ from pyswarm.cli.commands.shared import (
     quiet_option,
 )
 from pyswarm.cli.records import ServiceRow
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.filters import filter_services
 from pyswarm.cli.view.services.service_rows import SERVICE_COLUMNS, problem_lines, service_row
 

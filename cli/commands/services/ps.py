@@ -8,6 +8,7 @@ import click
 from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.run import query_with
 from pyswarm.cli.command_classes import Command, all_of
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import (
     echo_each_failure,
     echo_list,
@@ -19,7 +20,7 @@ from pyswarm.cli.commands.shared import (
     run_for_each,
 )
 from pyswarm.cli.records import TaskList
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.services.tasks import TASK_COLUMNS, task_rows
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.cluster.list_filters import check_filter_values

@@ -6,11 +6,12 @@ import click
 
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.following import background_wait, run_and_follow
 from pyswarm.cli.commands.shared import echo_stderr
-from pyswarm.cli.commands.task_waits import wait_until_moved
 from pyswarm.cli.flags.waiting import wait_options
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.library.waits.tasks import wait_until_moved
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.services.moved_files import moved_files_notice
 
 

@@ -6,10 +6,11 @@ import click
 
 from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import (
     change_each,
 )
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 
 
 @click.command("rm", cls=Command, help="Remove one or more services.")

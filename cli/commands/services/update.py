@@ -8,8 +8,9 @@ from typing import Any
 import click
 
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.flags.service_options import update_options
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 
 
 @click.command(cls=Command, help="Update a service and wait for it to converge.")

@@ -8,23 +8,26 @@ from msgspec.structs import replace
 from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.nodes.requirements import unmet_needs
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.following import run_and_follow
-from pyswarm.cli.commands.lab_ports import check_lab_ports
-from pyswarm.cli.commands.services.image_pinning import pin_stack_images, resolve_image_option
-from pyswarm.cli.commands.services.registry_auth import logins_to_send
 from pyswarm.cli.commands.shared import echo_warnings
-from pyswarm.cli.commands.stacks.compose_files import (
+from pyswarm.cli.commands.stacks.plan import echo_plan
+from pyswarm.cli.compose import merged_text, tree_text
+from pyswarm.cli.flags.service_options import registry_auth_option
+from pyswarm.cli.flags.waiting import wait_options
+from pyswarm.cli.library.projects.git_commit import commit_of
+from pyswarm.cli.library.services.image_pinning import pin_stack_images, resolve_image_option
+from pyswarm.cli.library.services.registry_auth import logins_to_send
+from pyswarm.cli.library.stacks.compose_files import (
     echo_changes,
     environment_with,
     parse_texts,
     prune_option,
     relative_reader,
 )
-from pyswarm.cli.commands.stacks.inputs import TRANSLATED_HEADER, Inputs, input_options, parse_sources, read_sources
-from pyswarm.cli.commands.stacks.networks import unmet_fixed_addresses, without_implied_network_on_windows
-from pyswarm.cli.commands.stacks.plan import echo_plan
-from pyswarm.cli.commands.stacks.release_waits import follow_release
-from pyswarm.cli.commands.stacks.request import (
+from pyswarm.cli.library.stacks.inputs import TRANSLATED_HEADER, Inputs, input_options, parse_sources, read_sources
+from pyswarm.cli.library.stacks.networks import unmet_fixed_addresses, without_implied_network_on_windows
+from pyswarm.cli.library.stacks.request import (
     StackRequest,
     adapt_to_cluster,
     deploy_of,
@@ -33,13 +36,11 @@ from pyswarm.cli.commands.stacks.request import (
     read_request,
     secrets_option,
 )
-from pyswarm.cli.compose import merged_text, tree_text
-from pyswarm.cli.flags.service_options import registry_auth_option
-from pyswarm.cli.flags.waiting import wait_options
+from pyswarm.cli.library.waits.lab_ports import check_lab_ports
+from pyswarm.cli.library.waits.releases import follow_release
 from pyswarm.cli.output import echo_document
-from pyswarm.cli.projects.git_commit import commit_of
 from pyswarm.cli.records import ServiceRow, StackResult
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.common.specs.port_access import usual_program
 from pyswarm.common.specs.port_notices import default_access_notices
 from pyswarm.proto.model.releases import ReleaseOptions

@@ -9,14 +9,15 @@ from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.nodes.requirements import unmet_needs
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
-from pyswarm.cli.commands.services.image_pinning import pin_stack_images, resolve_image_option
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import echo_warnings
-from pyswarm.cli.commands.stacks.compose_files import (
+from pyswarm.cli.library.services.image_pinning import pin_stack_images, resolve_image_option
+from pyswarm.cli.library.stacks.compose_files import (
     prune_option,
 )
-from pyswarm.cli.commands.stacks.inputs import Inputs, input_options
-from pyswarm.cli.commands.stacks.networks import unmet_fixed_addresses, without_implied_network_on_windows
-from pyswarm.cli.commands.stacks.request import (
+from pyswarm.cli.library.stacks.inputs import Inputs, input_options
+from pyswarm.cli.library.stacks.networks import unmet_fixed_addresses, without_implied_network_on_windows
+from pyswarm.cli.library.stacks.request import (
     StackRequest,
     adapt_to_cluster,
     deploy_of,
@@ -25,7 +26,7 @@ from pyswarm.cli.commands.stacks.request import (
     read_request,
     secrets_option,
 )
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.services.stack_plan import plan_text
 from pyswarm.proto.v1 import control_pb2 as pb
 

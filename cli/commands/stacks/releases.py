@@ -3,19 +3,20 @@
 import click
 
 from pyswarm.cli.client.control import connect
+from pyswarm.cli.client.releases import error_of
 from pyswarm.cli.client.run import query_with, run_with
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.confirmation import yes_option
 from pyswarm.cli.commands.following import background_wait, run_and_follow
 from pyswarm.cli.commands.hand_changes import confirm_overwriting
-from pyswarm.cli.commands.kept_warnings import warning_about_kept_files
 from pyswarm.cli.commands.shared import echo_list, echo_stderr, echo_warnings, format_option, quiet_option
-from pyswarm.cli.commands.stacks.compose_files import echo_changes
 from pyswarm.cli.commands.stacks.plan import echo_stack_plan
-from pyswarm.cli.commands.stacks.release_waits import follow_release, wait_for_end
 from pyswarm.cli.flags.waiting import wait_options, wait_timeout_option
-from pyswarm.cli.library.releases import error_of
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.library.stacks.compose_files import echo_changes
+from pyswarm.cli.library.volumes.kept_warnings import warning_about_kept_files
+from pyswarm.cli.library.waits.releases import follow_release, wait_for_end
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.services.releases import RELEASE_COLUMNS, diff_lines, release_row
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.printable import escape_line

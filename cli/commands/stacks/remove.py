@@ -6,16 +6,17 @@ import click
 
 from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.following import WaitTimedOut, wait_limit
 from pyswarm.cli.commands.shared import (
     echo_each_failure,
     echo_stderr,
     run_for_names,
 )
-from pyswarm.cli.commands.stacks.compose_files import echo_changes
-from pyswarm.cli.commands.task_waits import wait_until_stopped
 from pyswarm.cli.flags.waiting import is_wait_requested, wait_options
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.library.stacks.compose_files import echo_changes
+from pyswarm.cli.library.waits.tasks import wait_until_stopped
+from pyswarm.cli.settings import Settings
 from pyswarm.proto.errors import NotFound
 from pyswarm.proto.model.objects import STACK_LABEL
 

@@ -8,6 +8,7 @@ import click
 from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.run import query_with, run_query
 from pyswarm.cli.command_classes import CommandGroup
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.services.ls import echo_services
 from pyswarm.cli.commands.services.ps import list_tasks, task_list_options
 from pyswarm.cli.commands.shared import (
@@ -20,7 +21,7 @@ from pyswarm.cli.commands.shared import (
 )
 from pyswarm.cli.lazy_group import Heading, Lazy
 from pyswarm.cli.records import ServiceRow, TaskList
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.filters import filter_services
 from pyswarm.cli.view.services.service_rows import STACK_COLUMNS, stack_rows
 from pyswarm.common import previous_release

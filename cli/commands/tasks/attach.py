@@ -3,10 +3,11 @@
 import click
 
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.containers.attach import PROXIED_SIGNALS, attach_options
 from pyswarm.cli.commands.containers.task_streams import attach_to_task
 from pyswarm.cli.commands.shared import container_option
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.common.values.detach_keys import DetachKeys, parse_keys
 
 

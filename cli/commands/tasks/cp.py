@@ -3,10 +3,11 @@
 import click
 
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.containers.cp import copy_options, parse_copy
 from pyswarm.cli.commands.containers.task_copy import copy_with_task
 from pyswarm.cli.commands.shared import container_option
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 
 
 @click.command(

@@ -6,11 +6,12 @@ from typing import Any
 import click
 
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.containers.exec import command_argument, exec_config, exec_options
 from pyswarm.cli.commands.containers.task_streams import execute_in_task
 from pyswarm.cli.commands.shared import container_option
 from pyswarm.cli.commands.tasks.exec_all import execute_in_all_tasks
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.common.values.detach_keys import DetachKeys, parse_keys
 from pyswarm.proto.errors import InvalidArgument
 

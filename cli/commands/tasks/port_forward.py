@@ -8,10 +8,11 @@ import click
 
 from pyswarm.cli.client.relay import connect_relay
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.containers.task_streams import run_stream
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.commands.tasks.forwarder import Forwarder, PortMapping
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.common.values.network_address import unmapped_address
 from pyswarm.proto.errors import InvalidArgument
 

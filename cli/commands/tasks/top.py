@@ -3,9 +3,10 @@
 import click
 
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.containers.stats import print_processes
 from pyswarm.cli.commands.shared import container_option
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 
 
 @click.command(cls=Command, help="Display the running processes of a task on any node.")

@@ -6,9 +6,10 @@ from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.security.audit import list_audit_records
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.flags.since import parse_since
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.cluster.audit import HEADER, record_lines
 from pyswarm.common.audit_record import parse_line
 from pyswarm.common.clock import SYSTEM_CLOCK

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from pyswarm.cli.client.run import query_with, run_with
 from pyswarm.cli.client.security.users import UsersClient, connect_users
 from pyswarm.cli.command_classes import COMMON_OPTIONS, CommandGroup, option_group
-from pyswarm.cli.commands.optimistic_update import update_with_retry
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import (
     Command,
     change_each,
@@ -30,7 +30,8 @@ from pyswarm.cli.contexts.labs import lab_addresses
 from pyswarm.cli.contexts.selection import selected_context
 from pyswarm.cli.flags.types import BYTES, COUNT, CPUS
 from pyswarm.cli.flags.users import USER_ROLE, parse_domains, parse_expiry, parse_list, parse_port_ranges, parse_stacks
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.library.optimistic_update import update_with_retry
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.cluster import users as view
 from pyswarm.cli.view.cluster.quotas import overlap_warnings, quota_warnings
 from pyswarm.common.clock import SYSTEM_CLOCK

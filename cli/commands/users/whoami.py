@@ -5,8 +5,9 @@ import click
 from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, connect
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import echo_formatted, object_format_option
-from pyswarm.cli.settings import DEFAULT_CONTEXT, Settings, pass_settings
+from pyswarm.cli.settings import DEFAULT_CONTEXT, Settings
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.cli.view.cluster.contexts import identity_json, identity_text
 from pyswarm.cli.view.cluster.quotas import figures_json, quota_fields, quota_json

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 import click
 
 from pyswarm.cli.command_classes import Command, all_of
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.commands.volumes.operations import (
     call,
@@ -14,7 +15,7 @@ from pyswarm.cli.commands.volumes.operations import (
     target_option,
 )
 from pyswarm.cli.flags.cluster_volumes import OPTION_FLAGS, parse_cluster_options
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.volumes.operations import LIVE_WARNING
 from pyswarm.common.specs.storage.backup_labels import OFF
 from pyswarm.proto.errors import InvalidArgument

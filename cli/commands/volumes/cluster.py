@@ -4,9 +4,10 @@ import click
 
 from pyswarm.cli.client.storage.volume_lookup import no_such_cluster_volume
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.confirmation import confirm, yes_option
 from pyswarm.cli.commands.volumes.operations import call, operation_wait_options, run_operation
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.volumes.cluster_volumes import (
     failover_notice,
 )

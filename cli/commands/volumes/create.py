@@ -7,11 +7,12 @@ import click
 from pyswarm.cli.client.local.runtime import connect_runtime
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command, all_of
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.commands.volumes.operations import call
 from pyswarm.cli.flags.cluster_volumes import OPTION_FLAGS, parse_cluster_options
 from pyswarm.cli.flags.unsupported import unsupported_option
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.common.docker_api.cluster_volume_json import GROUP_REMEDY, SCOPE_REMEDY, SECRET_REMEDY, TOPOLOGY_REMEDY
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.problems import raise_if_any

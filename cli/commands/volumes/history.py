@@ -3,6 +3,7 @@
 import click
 
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.confirmation import confirm, yes_option
 from pyswarm.cli.commands.shared import (
     echo_list,
@@ -13,7 +14,7 @@ from pyswarm.cli.commands.shared import (
     quiet_option,
 )
 from pyswarm.cli.commands.volumes.operations import call, find_volume, node_option
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.volumes.managed_volumes import HISTORY_COLUMNS, history_rows, select_history_entry
 from pyswarm.cli.view.volumes.operations import describe_entry, describe_operation
 from pyswarm.cli.view.volumes.retained_copies import KEEP_REMEDY, may_need_copies

@@ -4,9 +4,10 @@ import click
 
 from pyswarm.cli.client.storage.volumes import VolumesClient
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.commands.volumes.operations import call, follow, node_option, operation_wait_options, run_operation
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.services.moved_files import moved_files_notice
 from pyswarm.cli.view.volumes.managed_volumes import select_operation
 from pyswarm.cli.view.volumes.operations import describe_operation, running_users

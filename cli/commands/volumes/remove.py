@@ -10,6 +10,7 @@ from pyswarm.cli.client.local.runtime import connect_runtime, report_event
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.storage.volume_lookup import VolumeLookup
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.confirmation import InScript, confirm, force_or_yes_option, yes_option
 from pyswarm.cli.commands.shared import (
     collect_failures,
@@ -18,7 +19,7 @@ from pyswarm.cli.commands.shared import (
     parse_filters,
 )
 from pyswarm.cli.commands.volumes.volume import cluster_option
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.prune import VOLUME_FILTERS, VolumeSelection, prune_event, select_volumes

@@ -11,6 +11,7 @@ from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.storage.volumes import VolumesClient, connect_volumes
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.confirmation import confirm, yes_option
 from pyswarm.cli.commands.following import WaitTimedOut, wait_limit
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
@@ -26,9 +27,9 @@ from pyswarm.cli.commands.volumes.operations import (
     run_operation,
 )
 from pyswarm.cli.failure import error_text
+from pyswarm.cli.library.waits.conditions import POLL_SECONDS, RemainingWork, wait_until
 from pyswarm.cli.progress.volume_operation import OperationFollower
-from pyswarm.cli.progress.waiting import POLL_SECONDS, RemainingWork, wait_until
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.volumes.managed_volumes import RestorePlan
 from pyswarm.cli.view.volumes.operations import lost_volumes_notice, not_restored_warning, restore_notice
 from pyswarm.common.clock import SYSTEM_CLOCK

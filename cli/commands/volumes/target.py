@@ -7,9 +7,10 @@ import click
 from pyswarm.cli.client.run import query_with, run_with
 from pyswarm.cli.client.storage.backup_targets import BackupTargetsClient, connect_backup_targets
 from pyswarm.cli.command_classes import CommandGroup
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import change_each, echo_list, format_option, quiet_option
 from pyswarm.cli.lazy_group import Heading, Lazy
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.volumes.backup_targets import TARGET_COLUMNS, target_row
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.proto.errors import FailedPrecondition

@@ -13,9 +13,10 @@ from pyswarm.cli.client.run import run_with
 from pyswarm.cli.client.storage.backup_targets import TargetBackupsClient, connect_target_backups
 from pyswarm.cli.client.storage.volumes import VolumesClient
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import echo_list, echo_stderr, format_option, quiet_option
 from pyswarm.cli.commands.volumes.operations import node_option, operation_wait_options, run_operation, target_option
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.volumes import target_contents as view
 from pyswarm.common.atomic_file import Sync, open_atomic
 from pyswarm.common.clock import SYSTEM_CLOCK

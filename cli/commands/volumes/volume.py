@@ -10,6 +10,7 @@ import click
 from pyswarm.cli.client.run import run_query
 from pyswarm.cli.client.storage.volume_lookup import VolumeLookup, list_volume_rows
 from pyswarm.cli.command_classes import CommandGroup
+from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import (
     echo_each_failure,
     echo_list,
@@ -22,7 +23,7 @@ from pyswarm.cli.commands.shared import (
     run_for_each,
 )
 from pyswarm.cli.lazy_group import Heading, Lazy
-from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.volumes.local_volumes import VOLUME_COLUMNS
 from pyswarm.common.docker_api.volume_json import FILTERS
 

@@ -11,7 +11,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.cli.projects.volumes.takeover import MACHINE_LABEL
+from pyswarm.cli.library.projects.volumes.takeover import MACHINE_LABEL
 from pyswarm.common.specs.compose_labels import spec_labels
 from pyswarm.common.specs.privileges import task_privileges
 from pyswarm.common.specs.storage.replica_volumes import SLOT

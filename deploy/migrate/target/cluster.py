@@ -12,9 +12,9 @@ from msgspec.structs import replace
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.networking.networks import NetworksClient
 from pyswarm.cli.client.tasks.containers import ContainersClient
-from pyswarm.cli.commands.services.image_pinning import pin_stack_images
 from pyswarm.cli.commands.shared import echo_warnings
-from pyswarm.cli.progress.follow import follow, prepare_goal
+from pyswarm.cli.library.services.image_pinning import pin_stack_images
+from pyswarm.cli.library.waits.services import follow, prepare_goal
 from pyswarm.cli.progress.reporter import Reporter
 from pyswarm.cli.records import StackDeploy
 from pyswarm.common.clients.image_pinning import ALWAYS

@@ -13,9 +13,9 @@ from lib.util.timeouts import TIMEOUT_SECONDS
 from pyswarm.agent_runtime.builder.relayed import RelayedBuilds, confined, default_memory_limit
 from pyswarm.agent_runtime.builder.session import BuildSession
 from pyswarm.cli.client.builds.build import Offered, build_image, serve_build
-from pyswarm.cli.projects.building.build_inputs import UnexpectedRead, read_inputs, read_recipe
-from pyswarm.cli.projects.building.builds import ImageBuild
-from pyswarm.cli.projects.images import build_request
+from pyswarm.cli.library.projects.building.build_inputs import UnexpectedRead, read_inputs, read_recipe
+from pyswarm.cli.library.projects.building.builds import ImageBuild
+from pyswarm.cli.library.projects.images import build_request
 from pyswarm.cli.settings import Settings
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.node.probes.capacity import machine_capacity

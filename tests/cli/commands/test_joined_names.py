@@ -1,7 +1,7 @@
 """A deploy tells the managers which names it has joined."""
 
-from pyswarm.cli.commands.stacks.request import StackRequest, deploy_of
 from pyswarm.cli.compose import parse_stack
+from pyswarm.cli.library.stacks.request import StackRequest, deploy_of
 from pyswarm.common.specs.content_policy import REFUSE_CHANGES
 
 FILE = """

@@ -8,7 +8,7 @@ from lib.specs.builders import a_node, a_revision, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.cli.client.control import ControlClient
-from pyswarm.cli.commands.nodes import roles as node_roles
+from pyswarm.cli.library.waits import roles as node_roles
 from pyswarm.proto.model.objects import ManagerStatus, NodeDescription
 from pyswarm.proto.model.states import Availability, NodeState, Reachability, Role
 from pyswarm.proto.v1 import ca_pb2, raft_pb2, types_pb2

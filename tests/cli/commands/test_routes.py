@@ -12,8 +12,8 @@ from lib.fakes.control import FakeControl, FakeNetworks, serving
 from lib.kubernetes.kubernetes_objects import a_service, a_workload, an_object, text_of
 from lib.routes.route_samples import sample_routes
 
-from pyswarm.cli.commands import deployed_routes as deployed
 from pyswarm.cli.commands import following
+from pyswarm.cli.library.waits import routes as deployed
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
 from pyswarm.proto.model.routes import DEFAULT_ACME_DIRECTORY, DEFAULT_ACME_TERMS

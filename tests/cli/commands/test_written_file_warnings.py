@@ -3,7 +3,7 @@
 import pytest
 
 from pyswarm.cli.client.tasks.written_files import TaskWrites
-from pyswarm.cli.commands.projects.written_files import classify_writes
+from pyswarm.cli.library.up.written_files import classify_writes
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from lib.specs.builders import a_node, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.cli.api import connect
-from pyswarm.cli.progress.follow import follow
+from pyswarm.cli.library.waits.services import follow
 from pyswarm.cli.progress.reporter import Reporter
 from pyswarm.common.rules.convergence import deadline
 from pyswarm.common.rules.convergence.model import Goal

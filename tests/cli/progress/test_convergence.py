@@ -7,8 +7,8 @@ from lib.managers.migration import with_attempts
 from lib.specs.builders import a_node, a_service, a_service_spec, a_task
 from msgspec.structs import replace
 
+from pyswarm.cli.library.waits.services import observations_of
 from pyswarm.cli.progress.bars import bars, change_lines
-from pyswarm.cli.progress.follow import observations_of
 from pyswarm.cli.records import ServiceRow, TaskList
 from pyswarm.common.rules.convergence.model import (
     Convergence,

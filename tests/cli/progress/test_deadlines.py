@@ -8,7 +8,7 @@ from lib.managers.migration import with_attempts
 from lib.specs.builders import a_node, a_revision, a_service, a_task
 from msgspec.structs import replace
 
-from pyswarm.cli.commands import task_waits
+from pyswarm.cli.library.waits import tasks as task_waits
 from pyswarm.cli.progress.bars import bars, change_lines
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.view.services.tasks import task_rows

@@ -5,8 +5,8 @@ from lib.specs.builders import a_service_spec
 from lib.worlds.world import World
 from msgspec.structs import replace
 
-from pyswarm.cli.projects.running.exits import exits_of, superseded_ids
-from pyswarm.cli.projects.running.members import Member
+from pyswarm.cli.library.projects.running.exits import exits_of, superseded_ids
+from pyswarm.cli.library.projects.running.members import Member
 from pyswarm.cli.records import ServiceRow, TaskList
 from pyswarm.cli.view.services.service_pretty import service_fields
 from pyswarm.cli.view.services.tasks import task_rows

@@ -9,8 +9,8 @@ from lib.volumes.backup_samples import CLUSTER_VOLUMES
 from msgspec.structs import replace
 
 from pyswarm.cli.client.control import connect
-from pyswarm.cli.commands import task_waits
-from pyswarm.cli.progress import volume_moves, waiting
+from pyswarm.cli.library.waits import conditions, volume_moves
+from pyswarm.cli.library.waits import tasks as task_waits
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.volumes.backup_problems import BackupOverview
@@ -45,7 +45,7 @@ def script(control: FakeControl, monkeypatch: pytest.MonkeyPatch) -> list[Volume
     node = a_node("id-w1")
     control.add(replace(node, spec=replace(node.spec, availability=Availability.DRAIN)))
     monkeypatch.setattr(volume_moves, "read_backup_overview", read)
-    monkeypatch.setattr(waiting, "POLL_SECONDS", 0.0)
+    monkeypatch.setattr(conditions, "POLL_SECONDS", 0.0)
     return reports
 
 

@@ -9,7 +9,7 @@ from lib.managers.migration import with_attempts
 from lib.specs.builders import a_node, a_service, a_task
 from msgspec.structs import replace
 
-from pyswarm.cli.progress.follow import observations_of
+from pyswarm.cli.library.waits.services import observations_of
 from pyswarm.cli.records import ServiceRow, TaskList
 from pyswarm.common.rules.convergence.model import Convergence, Goal, Observation, ServiceProgress, Timers
 from pyswarm.common.rules.convergence.service_state import THOROUGH, state_of

@@ -7,8 +7,8 @@ from lib.specs.builders import a_revision, a_service
 from msgspec.structs import replace
 
 from pyswarm.cli.compose.parse import parse_stack
-from pyswarm.cli.projects.summary import ServiceSummary, Summary
-from pyswarm.cli.projects.summary_output import summary_json
+from pyswarm.cli.library.projects.summary import ServiceSummary, Summary
+from pyswarm.cli.library.projects.summary_output import summary_json
 from pyswarm.common.specs.differences import differences
 from pyswarm.common.specs.masking import masked_labels, masked_spec
 from pyswarm.common.validation.specs import validate_service_spec

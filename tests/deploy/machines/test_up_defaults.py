@@ -22,10 +22,10 @@ from lib.fakes.deployment import FakeDeployment, a_package
 from lib.pki.cluster_ca import ClusterCA
 from lib.source_checks.source import ROOT
 
-from pyswarm.cli.commands.projects.cloud_target import acme_warnings, firewall_warnings
 from pyswarm.cli.commands.users import user
 from pyswarm.cli.contexts import deployments, store
 from pyswarm.cli.contexts.credentials import Credentials, format_credentials
+from pyswarm.cli.library.up.cloud_target import acme_warnings, firewall_warnings
 from pyswarm.cli.main import cli
 from pyswarm.cli.settings import SelectedContext, current_context
 from pyswarm.common.pki.csr import make_csr

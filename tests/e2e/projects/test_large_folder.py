@@ -10,7 +10,7 @@ from lib.labs.cluster import daemon_pid
 from lib.projects.compose_hosts import boot_pyswarm
 from lib.projects.folder_project import folder_service
 
-from pyswarm.cli.projects.building.folder_increments import FILES_MIN
+from pyswarm.cli.library.projects.building.folder_increments import FILES_MIN
 
 pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(300)]
 

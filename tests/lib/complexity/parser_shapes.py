@@ -18,11 +18,11 @@ from lib.source_checks.source import product_files, tree_of
 from pyswarm.cli import compose, reboot_window
 from pyswarm.cli.commands.shared import parse_filters
 from pyswarm.cli.compose import trees
+from pyswarm.cli.compose.conventions import command_lines, composition
 from pyswarm.cli.compose.document import FilePosition
 from pyswarm.cli.compose.dot_env import parse_dot_env_exactly
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.loader import comments, documents
-from pyswarm.cli.compose.project import command_lines, composition
 from pyswarm.cli.dashboard.pages.urls import parse_url
 from pyswarm.cli.flags import env_file, labels, networks, publish, shell_words, since, users, values
 from pyswarm.cli.flags.cluster_volumes import parse_cluster_options
@@ -392,8 +392,8 @@ PARSERS: Final[Mapping[str, Parser]] = {
     "cli/compose/dot_env.py:parse_dot_env": lambda text: compose.parse_dot_env(".env", text, {}),
     "cli/compose/dot_env.py:parse_dot_env_exactly": lambda text: parse_dot_env_exactly(".env", text, {}, Warnings()),
     "cli/compose/loader/documents.py:parse_project_file": lambda text: documents.parse_project_file(text, "a"),
-    "cli/compose/project/command_lines.py:split_command": _command_line,
-    "cli/compose/project/composition.py:parse_file": lambda text: composition.parse_file("a", "a", text),
+    "cli/compose/conventions/command_lines.py:split_command": _command_line,
+    "cli/compose/conventions/composition.py:parse_file": lambda text: composition.parse_file("a", "a", text),
     "cli/compose/trees.py:text_node": lambda text: trees.text_node(text, FilePosition("a", 1, 1)),
     "cli/compose/parse.py:parse_stack": _stack,
     "cli/compose/parse.py:parse_tree": lambda t: compose.parse_tree(documents.parse_document(t, "a"), stack="s"),

@@ -228,7 +228,7 @@ def user_cluster(*, managers: int = 1) -> Iterator[UserCluster]:
     try:
         # A starting manager freezes every object in its process, and these have to be collected afterwards.
         # No node has an agent, so each `stack deploy` would wait 5 s for the nodes' first reports.
-        with mock.patch("pyswarm.manager.daemon.gc"), mock.patch("pyswarm.cli.commands.stacks.networks.POLLS_MAX", 1):
+        with mock.patch("pyswarm.manager.daemon.gc"), mock.patch("pyswarm.cli.library.stacks.networks.POLLS_MAX", 1):
             for _ in range(managers):
                 cluster.add_manager()
             yield cluster

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
+from pyswarm.cli.compose.conventions.model import Project
 from pyswarm.cli.compose.document import Node, Scalar, Table
 from pyswarm.cli.compose.parse import StackFile
-from pyswarm.cli.compose.project.model import Project
-from pyswarm.cli.projects.loading import ProjectOptions, load_project, parse_project
+from pyswarm.cli.library.projects.loading import ProjectOptions, load_project, parse_project
 from pyswarm.proto.errors import SwarmError
 
 

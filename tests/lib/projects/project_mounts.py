@@ -9,11 +9,11 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from pyswarm.cli.projects.building.build_inputs import read_inputs, read_recipe
-from pyswarm.cli.projects.building.builds import ImageBuild
-from pyswarm.cli.projects.loading import ProjectOptions, load_project, parse_project
-from pyswarm.cli.projects.mounts import DeployedMounts, inspect_sources, plan_mounts
-from pyswarm.cli.projects.pipeline import with_volume_images
+from pyswarm.cli.library.projects.building.build_inputs import read_inputs, read_recipe
+from pyswarm.cli.library.projects.building.builds import ImageBuild
+from pyswarm.cli.library.projects.loading import ProjectOptions, load_project, parse_project
+from pyswarm.cli.library.projects.mounts import DeployedMounts, inspect_sources, plan_mounts
+from pyswarm.cli.library.projects.pipeline import with_volume_images
 from pyswarm.common.specs.storage.folder_manifest import AUTHOR_LABEL, MANIFEST_NAME, FileVersion, decode_manifest
 from pyswarm.proto.model.spec import mounts_of
 from pyswarm.proto.model.states import MountType

@@ -11,13 +11,17 @@ from lib.specs.builders import a_revision, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.cli.commands.compose.selection import select, selected_members
-from pyswarm.cli.projects.loading import ProjectOptions, load_project
-from pyswarm.cli.projects.mounts import DeployedMounts
-from pyswarm.cli.projects.pipeline import translate_project
-from pyswarm.cli.projects.running.watching import changed_paths, read_stamps, undelivered_files, watched_paths
-from pyswarm.cli.projects.selection import in_dependency_order, without_absent_dependencies, without_other_payloads
-from pyswarm.cli.projects.summary import summarize_services
-from pyswarm.cli.projects.volumes.takeover import with_project_label
+from pyswarm.cli.library.projects.loading import ProjectOptions, load_project
+from pyswarm.cli.library.projects.mounts import DeployedMounts
+from pyswarm.cli.library.projects.pipeline import translate_project
+from pyswarm.cli.library.projects.running.watching import changed_paths, read_stamps, undelivered_files, watched_paths
+from pyswarm.cli.library.projects.selection import (
+    in_dependency_order,
+    without_absent_dependencies,
+    without_other_payloads,
+)
+from pyswarm.cli.library.projects.summary import summarize_services
+from pyswarm.cli.library.projects.volumes.takeover import with_project_label
 from pyswarm.cli.records import ServiceRow
 from pyswarm.cli.view.services.project_containers import container_state, current_task
 from pyswarm.common.specs.differences import differences

@@ -10,7 +10,7 @@ from lib.specs.builders import a_node
 from msgspec.structs import replace
 
 from pyswarm.cli.client.control import ControlClient
-from pyswarm.cli.commands import task_waits
+from pyswarm.cli.library.waits import tasks as task_waits
 from pyswarm.cli.records import TaskList
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.formats import FORMAT

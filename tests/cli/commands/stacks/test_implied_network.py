@@ -6,7 +6,7 @@ import pytest
 from lib.fakes.control import FakeControl
 from lib.specs.builders import a_network, a_node, a_service, with_overlay
 
-from pyswarm.cli.commands.stacks import networks as stack_networks
+from pyswarm.cli.library.stacks import networks as stack_networks
 from pyswarm.proto.model.objects import STACK_LABEL, Node
 from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.v1 import control_pb2 as pb

@@ -8,7 +8,7 @@ import pytest
 import yaml
 from lib.fakes.live_manager import live_manager
 
-from pyswarm.cli.commands.stacks import inputs
+from pyswarm.cli.library.stacks import inputs
 
 DEPLOY = ("stack", "deploy", "-d", "--resolve-image", "never")
 

@@ -10,7 +10,7 @@ import pytest
 from lib.fakes.live_manager import LiveManager, live_manager
 from lib.specs.builders import a_node, with_overlay
 
-from pyswarm.cli.projects.git_commit import commit_of
+from pyswarm.cli.library.projects.git_commit import commit_of
 
 pytestmark = pytest.mark.long
 

@@ -4,7 +4,7 @@ import pytest
 from lib.specs.builders import a_service_spec
 from lib.worlds.world import World
 
-from pyswarm.cli.projects.steps import outdated_steps
+from pyswarm.cli.library.projects.steps import outdated_steps
 from pyswarm.cli.records import TaskList
 from pyswarm.manager.core.health.assessor import Assessor
 from pyswarm.manager.core.operations.cluster_images import needed_images

@@ -1,1 +1,0 @@
-"""`pyswarm up` and `pyswarm down`. The steps that they run are in `cli/projects`."""

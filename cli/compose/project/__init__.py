@@ -1,4 +1,0 @@
-"""Docker Compose's conventions, as passes over the document tree. Pure: `cli/projects` reads the files.
-
-`pyswarm up` uses them. `stack deploy` does not, and keeps the meaning that Docker gives to a stack file.
-"""

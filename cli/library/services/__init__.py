@@ -1,0 +1,1 @@
+"""Operations on single services: create, update, scale, restart and roll back."""

@@ -1,0 +1,137 @@
+"""The flags of `pyswarm up`, the deployed stack, and the plan that planning.py makes from them for submission.py."""
+
+import asyncio
+import dataclasses
+from collections.abc import Callable, Mapping, Sequence
+
+from msgspec import Struct
+
+from pyswarm.cli.client.control import ControlClient
+from pyswarm.cli.compose.conventions.model import Project
+from pyswarm.cli.compose.parse import StackFile
+from pyswarm.cli.library.projects.images import ImageStatus
+from pyswarm.cli.library.projects.mounts import DeployedMounts, Upload
+from pyswarm.cli.library.projects.pipeline import Translation
+from pyswarm.cli.library.projects.summary import Summary
+from pyswarm.cli.library.stacks.request import StackRequest
+from pyswarm.cli.library.up.conflicts import Conflicts
+from pyswarm.cli.library.up.pinning import ProjectImages
+from pyswarm.cli.library.up.stale_folders import StaleVolumes
+from pyswarm.cli.library.waits.services import observations_of
+from pyswarm.cli.records import ServiceRow, StackDeploy, TaskList
+from pyswarm.common.rules.convergence.service_state import ServiceState, state_of
+from pyswarm.common.specs.start_dependencies import awaited_steps
+from pyswarm.proto.model.objects import Service
+from pyswarm.proto.model.spec import ServiceSpec
+
+
+class UpOptions(Struct, frozen=True, kw_only=True):
+    """The flags of `up`. `upload_data` is None until the user has decided; `wait_seconds` is 0 without a timeout.
+
+    `prefers_local` decides all conflicts, and `local_wins` has the user's answers for single files.
+    """
+
+    services: Sequence[str]
+    no_deps: bool = False
+    build: bool = False
+    no_build: bool = False
+    pull: str = ""
+    force_recreate: bool = False
+    no_recreate: bool = False
+    renew_anon_volumes: bool = False
+    remove_orphans: bool = False
+    take_over: bool = False
+    no_backups: bool = False
+    accepts_moves: bool = False
+    upload_data: bool | None = None
+    discard_writes: bool = False
+    reverts_hand_changes: bool = False
+    prefers_local: bool | None = None
+    local_wins: Mapping[str, bool] = {}
+    dry_run: bool = False
+    wait: bool = True
+    wait_seconds: float = 0.0
+    quiet: bool = False
+    prints_result: bool = True
+    """Whether the plan and the URLs are printed. A Python program reads them from the result."""
+    one_off: "Callable[[StackDeploy, DeployedStack], StackDeploy] | None" = None
+    """For `compose run`: makes the request that the managers plan. Deployed images are kept, unless `build` is set."""
+
+    @property
+    def updates_services(self) -> bool:
+        """Whether deployed services may get new specs and files."""
+        return not (self.no_recreate or self.one_off)
+
+
+class DeployedStack(Struct, frozen=True):
+    """The stack at one moment. `states` is keyed by service name."""
+
+    rows: Sequence[ServiceRow]
+    tasks: TaskList
+    states: Mapping[str, ServiceState]
+
+    @property
+    def services(self) -> list[Service]:
+        return [row.service for row in self.rows]
+
+    @property
+    def specs(self) -> dict[str, ServiceSpec]:
+        return {row.spec.name: row.spec for row in self.rows}
+
+
+class PlanInputs(Struct, frozen=True, kw_only=True):
+    """What all steps of the planning read. `stack` is the whole project, as this cluster can run it."""
+
+    project: Project
+    options: UpOptions
+    translation: Translation
+    request: StackRequest
+    stack: StackFile
+    deployed: DeployedStack
+    deployed_mounts: DeployedMounts
+
+
+@dataclasses.dataclass(frozen=True)
+class ProjectPlan:
+    """`deploy` is the request that the managers have planned. Its `services` are provisional if images are missing:
+    `specs` has the same services with the bare names of built images, to be pinned again after the builds.
+    `kept` names the selected services that keep their deployed version; they are not in `specs`.
+    `data_volumes` are the volumes that replace local paths. `stale_volumes` have other files than their services.
+    `reverted_changes` describe the changes by hand that the deploy would overwrite.
+    """
+
+    summary: Summary
+    request: StackRequest
+    deploy: StackDeploy
+    specs: Sequence[ServiceSpec]
+    builds: Mapping[str, ImageStatus]
+    images: ProjectImages
+    deployed: DeployedStack
+    uploads: Sequence[Upload]
+    data_volumes: frozenset[str]
+    directory: str
+    reverted_changes: Sequence[str] = ()
+    kept: frozenset[str] = frozenset()
+    conflicts: Conflicts = dataclasses.field(default_factory=Conflicts)
+    stale_volumes: StaleVolumes = dataclasses.field(default_factory=dict)
+    deployed_mounts: DeployedMounts = dataclasses.field(default_factory=DeployedMounts)
+
+    @property
+    def selected(self) -> frozenset[str]:
+        return self.kept | {spec.name for spec in self.specs}
+
+
+async def read_stack(client: ControlClient, name: str) -> DeployedStack:
+    rows, tasks = await asyncio.gather(client.services(stack=name), client.tasks(stack=name))
+    observations = observations_of(rows, tasks)
+    steps = awaited_steps([row.spec for row in rows])
+    states = {
+        row.spec.name: state_of(observations[row.service.id], must_complete=row.spec.name in steps) for row in rows
+    }
+    return DeployedStack(rows, tasks, states)
+
+
+def starting_specs(specs: Sequence[ServiceSpec], summary: Summary, options: UpOptions) -> list[ServiceSpec]:
+    """Return the specs from which the command may start new tasks."""
+    unchanged = {service.name for service in summary.services if service.action == "unchanged"}
+    return [spec for spec in specs if options.one_off or spec.name not in unchanged]

@@ -1,0 +1,168 @@
+"""The result of `pyswarm up`: wait for the routes, print the URLs, and describe it as JSON."""
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+from msgspec import Struct
+
+from pyswarm.cli.client.control import ControlClient
+from pyswarm.cli.client.storage.volumes import VolumesClient
+from pyswarm.cli.commands.shared import echo_warnings
+from pyswarm.cli.contexts.addresses import parse_address
+from pyswarm.cli.contexts.selection import selected_context
+from pyswarm.cli.library.projects.summary import Summary
+from pyswarm.cli.library.projects.summary_output import summary_json
+from pyswarm.cli.library.up.cloud_target import acme_warnings, firewall_warnings
+from pyswarm.cli.library.up.plan import DeployedStack, ProjectPlan, UpOptions
+from pyswarm.cli.library.waits.lab_ports import wait_for_lab_ports
+from pyswarm.cli.library.waits.routes import echo_overview, wait_until_served
+from pyswarm.cli.records import TaskList
+from pyswarm.cli.settings import Settings
+from pyswarm.cli.view.services.ports import route_url
+from pyswarm.cli.view.services.project_addresses import Endpoint, endpoints_of
+from pyswarm.cli.view.services.routes import RouteOverview, RouteReport
+from pyswarm.cli.view.volumes.cluster_volumes import conversion_failure
+from pyswarm.common.printable import escape_line
+from pyswarm.common.rules.convergence.verdict import FAILING_STATES, failing_warning
+from pyswarm.common.specs.storage.cluster_volumes import has_cluster_mount
+from pyswarm.proto.errors import FailedPrecondition, SwarmError
+from pyswarm.proto.model.objects import Service
+
+if TYPE_CHECKING:
+    from pyswarm.cli.contexts.store import Context, DeploymentLink
+
+_ROUTE_WAIT_SECONDS: Final = 60.0
+"""The first route of a cluster also waits for the pull of the proxy's image."""
+
+
+class UpResult(Struct, frozen=True):
+    """`status` is planned, unchanged, exited (in the foreground), or that of the release's `Outcome`."""
+
+    summary: Summary
+    status: str
+    endpoints: Sequence[Endpoint] = ()
+    error: SwarmError | None = None
+    failed_service: str = ""
+    exit_code: int = 0
+
+
+class _Addresses(Struct, frozen=True, kw_only=True):
+    """Where the user reaches the services. `host` is "" if nothing needs it."""
+
+    host: str
+    ports: Sequence[Endpoint]
+    routes: Sequence[Endpoint]
+    lab_directory: Path | None
+    """Set if the cluster is a lab."""
+    cloud: "DeploymentLink | None"
+    """Set if the cluster is a cloud deployment."""
+
+
+async def finish(
+    settings: Settings,
+    client: ControlClient,
+    plan: ProjectPlan,
+    deployed: DeployedStack,
+    options: UpOptions,
+    *,
+    status: str,
+) -> UpResult:
+    """Wait until the proxy serves the deployed services' routes, and print the URLs of their ports and routes."""
+    names = plan.selected
+    services = [row.service for row in deployed.rows if row.spec.name in names]
+
+    has_volumes = any(has_cluster_mount(service.spec.task_template) for service in services)
+    if has_volumes and options.wait:
+        failure = conversion_failure(await VolumesClient(client).reports(), names)
+        if failure is not None:
+            return UpResult(plan.summary, "failed", error=failure)
+
+    addresses = await _find_addresses(settings, client, services, deployed.tasks)
+    overview = None
+    if addresses.routes and options.wait:
+        timeout_seconds = options.wait_seconds or _ROUTE_WAIT_SECONDS
+        try:
+            overview = await wait_until_served(client, names, timeout_seconds=timeout_seconds, quiet=options.quiet)
+        except FailedPrecondition as error:
+            return UpResult(plan.summary, "failed", error=error)
+
+    # These are services that the command has left out, and scheduled jobs whose last run has failed.
+    failing = {name: state.health for name, state in deployed.states.items() if state.health.state in FAILING_STATES}
+    if options.wait:
+        echo_warnings(failing_warning(name, health) for name, health in failing.items())
+    if options.prints_result and status != "unchanged":
+        click.echo(f"Stack {plan.summary.stack} is {_state_text(has_waited=options.wait, has_failing=bool(failing))}.")
+
+    _echo_urls(addresses, overview, prints_result=options.prints_result)
+    reports = overview.routes if overview is not None else ()
+    if addresses.lab_directory is not None:
+        await wait_for_lab_ports(addresses.lab_directory, services, reports)
+    if addresses.cloud is not None:
+        if addresses.routes and options.prints_result:
+            click.echo(f"The cluster's public address is {addresses.host}.")
+        _warn_about_firewall(addresses.cloud, services, reports)
+
+    return UpResult(plan.summary, status, [*addresses.ports, *addresses.routes])
+
+
+async def _find_addresses(
+    settings: Settings, client: ControlClient, services: Sequence[Service], tasks: TaskList
+) -> _Addresses:
+    context = selected_context(settings)
+    lab_directory = context.lab_directory if context else None
+    cloud = context.deployment if context else None
+
+    has_ports = any(service.ports for service in services)
+    host = await _cluster_host(settings, context, client) if has_ports or cloud else ""
+    public_addresses = cloud.public_addresses if cloud else None
+    ports = endpoints_of(services, tasks, host, is_lab=lab_directory is not None, public_addresses=public_addresses)
+
+    routes = [
+        Endpoint(service.spec.name, route_url(route), route.target_port)
+        for service in services
+        for route in service.spec.endpoint_spec.routes
+    ]
+    return _Addresses(host=host, ports=list(ports), routes=routes, lab_directory=lab_directory, cloud=cloud)
+
+
+async def _cluster_host(settings: Settings, context: "Context | None", client: ControlClient) -> str:
+    """Return the host through which the user reaches the cluster. Nodes may advertise only private addresses."""
+    if settings.host:
+        return parse_address(settings.host).host
+    if context is not None:
+        return context.via.host if context.via is not None else context.addresses[0].host
+    return (await client.node("self")).status.addr
+
+
+def _state_text(*, has_waited: bool, has_failing: bool) -> str:
+    if not has_waited:
+        return "being deployed"
+    return "deployed, but not all its services work" if has_failing else "up"
+
+
+def _echo_urls(addresses: _Addresses, overview: RouteOverview | None, *, prints_result: bool) -> None:
+    """If the routes were waited for, the proxy's `overview` shows them instead."""
+    if prints_result:
+        endpoints = (*addresses.ports, *addresses.routes) if overview is None else addresses.ports
+        for endpoint in endpoints:
+            click.echo(escape_line(str(endpoint)))
+    if overview is not None:
+        echo_overview(overview, quiet=not prints_result)
+
+
+def _warn_about_firewall(cloud: "DeploymentLink", services: Sequence[Service], reports: Sequence[RouteReport]) -> None:
+    echo_warnings(firewall_warnings(cloud, services, [report.published_port for report in reports]))
+    echo_warnings(acme_warnings(cloud, [report.certificate for report in reports if report.certificate]))
+
+
+def result_json(result: UpResult) -> dict[str, Any]:
+    endpoints = [
+        {"service": item.service, "url": item.url, "target_port": item.target_port, "command": item.command}
+        for item in result.endpoints
+    ]
+    document = {**summary_json(result.summary), "status": result.status, "endpoints": endpoints}
+    if result.error is not None:
+        document |= {"failed_service": result.failed_service, "error": result.error.message}
+    return document

@@ -1,0 +1,1 @@
+"""Operations on volumes: backups, restores, and the files that nodes have kept."""
