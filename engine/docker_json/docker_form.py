@@ -66,7 +66,8 @@ _HASH_BYTES: Final = 8
 def docker_template(task: TaskSpec) -> Json:
     """Return a task's template in Docker's JSON, without the proxy's network, which a service's spec omits too."""
     task = replace(task, networks=tuple(net for net in task.networks if net.network_id != PROXY_NETWORK_ID))
-    return _with_required_fields(without(template_json(_without_hidden(task)), _PYSWARM_TEMPLATE_FIELDS))
+    document = _with_required_fields(without(template_json(_without_hidden(task)), _PYSWARM_TEMPLATE_FIELDS))
+    return _with_empty_sections(document)
 
 
 def docker_spec(spec: ServiceSpec) -> Json:
@@ -107,6 +108,19 @@ def _with_required_fields(document: Json) -> Json:
         if entry.get("Target") in BUILT_IN:
             entry["Target"] = built_in_id(entry["Target"])
     return document
+
+
+def _with_empty_sections(template: Json) -> Json:
+    """Add the sections that Docker's CLI always sends. A task has no `AsSent` to tell whether its client did.
+
+    A `--format` template that reads a field of a missing section fails.
+    """
+    resources = template.setdefault("Resources", {})
+    resources.setdefault("Limits", {})
+    resources.setdefault("Reservations", {})
+    template.setdefault("Placement", {})
+    template["ContainerSpec"].setdefault("DNSConfig", {})
+    return template
 
 
 def as_sent_of(request: Json, spec: ServiceSpec) -> AsSent:

@@ -212,6 +212,14 @@ async def test_an_update_needs_the_present_version_and_can_be_rolled_back(cluste
     assert (await cluster.get("/services/web"))["Spec"]["TaskTemplate"]["ContainerSpec"]["Image"] == "web:1"
 
 
+async def test_a_template_can_read_the_limits_of_a_task_without_any(cluster: Cluster) -> None:
+    await cluster.create(a_body(Resources={"Limits": {}, "Reservations": {}}, Placement={}))
+    cluster.runs("web")
+    (task,) = await cluster.get("/tasks")
+    assert task["Spec"]["Resources"] == {"Limits": {}, "Reservations": {}}
+    assert (task["Spec"]["Placement"], task["Spec"]["ContainerSpec"]["DNSConfig"]) == ({}, {})
+
+
 async def test_tasks_that_no_update_will_replace_are_up_to_date(cluster: Cluster) -> None:
     await cluster.create(a_body())
     cluster.runs("web")

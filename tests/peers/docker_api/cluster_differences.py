@@ -27,6 +27,7 @@ DIFFERENCES = {
     r'^stale update of job: message: "(.*)" -> "\1\. ': "our remedy follows",
     # -- tasks
     r"^task .*: Spec\.(ContainerSpec\.StopGracePeriod|RestartPolicy\.\w+|Runtime): - ": _DEFAULTS,
+    r"^task .*: Spec\.\S*(Resources\S*|Placement|DNSConfig): (- -> \{\}|\{\} -> -)$": _DEFAULTS,
     r"^task job: Slot: - -> 0|Network\.\S+: - -> (false|\{\})$": "an empty value is spelled out",
     r'^task (unplaced|failed|unhealthy|hung): Status\.Message: ".* -> "': _WORDS,
     r'^task (unhealthy|hung): Status\.Err: .* -> "task: unhealthy container: ill': "the check's output is included",
