@@ -6,7 +6,9 @@ A remedy is often read on another machine than the one it is about, so it names 
 from typing import Final
 
 _DNF_NAMES: Final = {
+    "busybox-static": "busybox",
     "dbus-user-session": "dbus",
+    "docker-registry": "docker-distribution",
     "iproute2": "iproute",
     "libnftables1": "nftables",
     "libseccomp2": "libseccomp",
@@ -14,7 +16,7 @@ _DNF_NAMES: Final = {
     "nfs-common": "nfs-utils",
     "uidmap": "shadow-utils",
 }
-_APT_ONLY: Final = frozenset({"apparmor", "busybox-static", "docker-registry"})
+_APT_ONLY: Final = frozenset({"apparmor"})
 _RECOMMENDS_MAIL_SERVER: Final = "drbd-utils"
 
 

@@ -22,6 +22,7 @@ from pyswarm.deploy.lab.hosts import add_host, remove_host
 from pyswarm.deploy.lab.lab import Lab, LabNotFound
 from pyswarm.deploy.lab.machine import CommandFailed
 from pyswarm.deploy.lab.rootless import execute_in_user_namespace, own_labs, require_prepared_machine
+from pyswarm.proto.paths import NodePaths
 
 _name = click.option("--name", default=DEFAULT_LAB, show_default=True, help="Name of the lab.")
 
@@ -232,7 +233,9 @@ def rm(name: str, force: bool, host: str) -> None:
 def execute(name: str, host: str, command: tuple[str, ...]) -> None:
     machine = _enter(name).host(host)
     argv = machine.command(command)
-    os.execvpe(argv[0], argv, machine.environment())
+    # A host shares this machine's /var/run, where Docker's client would find the machine's own engine.
+    docker_host = f"unix://{NodePaths(machine.state).docker_socket}"
+    os.execvpe(argv[0], argv, {**machine.environment(), "DOCKER_HOST": docker_host})
 
 
 @lab.command(help="Show the lab's cluster in a browser on this machine.", epilog=_example("dashboard"))

@@ -17,8 +17,9 @@ from pyswarm.deploy.lab.topology import ACME_DIRECTORY, REGISTRY, REGISTRY_PORT
 
 STACK = "web"
 PORT = 8080
-PORT_WITH_UPLINK = 8077
-"""Leaves 8080 to the user's own projects and programs."""
+"""The port in the example's file."""
+LAB_UP_PORT = 8077
+"""`lab up` deploys the example on this port, and so leaves 8080 to the user's own projects and programs."""
 PROXY_TAG = "haproxy:lab"
 _ROOTLESS_ROUTE_PORTS = ("--http-port", "8880", "--https-port", "8443")
 """Only root can open ports 80 and 443 on the machine."""
@@ -72,12 +73,12 @@ def push_missing_images(lab: Lab) -> None:
             marker.touch()
 
 
-def deploy_example(lab: Lab, port: int) -> None:
+def deploy_example(lab: Lab) -> None:
     """Return once the example's page answers. Raises RuntimeError."""
     manager = lab.answering_manager()
     deploy = ["pyswarm", "stack", "deploy", "--quiet", "-c", str(EXAMPLE), STACK]
-    manager.run("env", f"WEB_PORT={port}", *deploy, timeout_seconds=2 * STARTUP_SECONDS_MAX)
-    fetch(lab, manager.address, port=port, timeout_seconds=60)
+    manager.run("env", f"WEB_PORT={LAB_UP_PORT}", *deploy, timeout_seconds=2 * STARTUP_SECONDS_MAX)
+    fetch(lab, manager.address, port=LAB_UP_PORT, timeout_seconds=60)
 
 
 def fetch(lab: Lab, address: str, *, port: int = PORT, path: str = "/", timeout_seconds: float = 5.0) -> str:

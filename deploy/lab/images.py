@@ -30,8 +30,16 @@ from pyswarm.common.values.system_packages import install_advice
 
 UNPACKED = Path("/var/cache/pyswarm-unpacked")
 """Where deploy/install-prerequisites.sh unpacks a package whose installation could remove another."""
-BUSYBOX = next(UNPACKED.glob("busybox-static/**/bin/busybox"), Path("/bin/busybox"))
-HAPROXY = Path("/usr/sbin/haproxy")
+
+
+def _installed(name: str, usual_directory: str) -> Path:
+    """Distributions disagree on bin and sbin. For a program that is in neither, return its usual path."""
+    paths = [Path(directory, name) for directory in (usual_directory, "/usr/bin", "/usr/sbin")]
+    return next(filter(Path.exists, paths), paths[0])
+
+
+BUSYBOX = next(UNPACKED.glob("busybox-static/**/bin/busybox"), _installed("busybox", "/bin"))
+HAPROXY = _installed("haproxy", "/usr/sbin")
 REDIS = Path("/usr/bin/redis-server")
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 MANIFEST_TYPE = "application/vnd.oci.image.manifest.v1+json"

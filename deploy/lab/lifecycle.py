@@ -48,13 +48,13 @@ def bring_up(directory: Path, *, managers: int | None, workers: int | None, bare
             context = None if record is None else pool.submit(_ensure_context, lab, record)
             if has_example:
                 with step("Deploying the example"):
-                    demo.deploy_example(lab, demo.PORT if record is None else demo.PORT_WITH_UPLINK)
+                    demo.deploy_example(lab)
             routes.result()
         warn_of_hosts(lab, warn)
 
         click.echo(f"\nlab {lab.plan.name} is up ({time.monotonic() - started:.0f} s).")
         if context is None:
-            _explain_sealed_lab(lab)
+            _explain_sealed_lab(lab, has_example=has_example)
         else:
             _report_uplink(lab, has_example=has_example, warn=warn)
             _explain_context(lab, context.result(), warn)
@@ -135,7 +135,9 @@ def _ensure_context(lab: Lab, record: UplinkRecord) -> ContextState:
         ) from error
 
 
-def _explain_sealed_lab(lab: Lab) -> None:
+def _explain_sealed_lab(lab: Lab, *, has_example: bool) -> None:
+    if has_example:
+        click.echo(f"The example is the stack {demo.STACK}, on port {demo.LAB_UP_PORT} of each host.")
     click.echo("It is sealed: it reaches no outside registry, and this machine reaches none of its ports.")
     _echo_commands(
         (lab_command("exec", lab.directory, next(iter(lab.hosts)), "bash"), "work on a host"),
@@ -146,8 +148,8 @@ def _explain_sealed_lab(lab: Lab) -> None:
 
 def _report_uplink(lab: Lab, *, has_example: bool, warn: Report) -> None:
     status = uplink_status(lab.directory, update_ports=True)
-    if has_example and f"{demo.PORT_WITH_UPLINK}/tcp" in status.open_ports:
-        click.echo(f"The example is at http://{LOOPBACK}:{demo.PORT_WITH_UPLINK}")
+    if has_example and f"{demo.LAB_UP_PORT}/tcp" in status.open_ports:
+        click.echo(f"The example is at http://{LOOPBACK}:{demo.LAB_UP_PORT}")
     elif status.open_ports:
         click.echo(f"Ports on {LOOPBACK}: {', '.join(status.open_ports)}")
 

@@ -19,7 +19,7 @@ id_files=(/etc/subuid /etc/subgid)
 id_count=65536
 v1_controllers=(cpu cpuacct cpuset memory pids freezer blkio)
 v2_controllers=(cpu memory pids)
-programs=(busybox docker-registry haproxy ip newgidmap newuidmap nsenter slirp4netns unshare)
+programs=(busybox haproxy ip newgidmap newuidmap nsenter slirp4netns unshare)
 
 main() {
   if [ $# -ne 1 ] || [[ $1 == -* && $1 != --check ]]; then
@@ -118,6 +118,8 @@ refuse_unsuitable_machine() {
     cause="user namespaces are turned off (kernel.unprivileged_userns_clone=0)"
   elif ! apparmor_restricts_namespaces && command -v unshare > /dev/null && ! creates_namespaces unshare; then
     cause="the kernel refuses to create a user namespace, as it does in most containers"
+  elif command -v unshare > /dev/null && [[ $(unshare --help) != *--map-auto* ]]; then
+    cause="its unshare lacks --map-auto, which came with util-linux 2.38"
   elif has_cgroup_v2 && ! has_systemd; then
     cause="it has cgroup v2, but no systemd to delegate cgroups to a user"
   else
@@ -151,6 +153,9 @@ advise_on_programs() {
   for program in "${programs[@]}"; do
     command -v "$program" > /dev/null || absent+=("$program")
   done
+  if ! command -v docker-registry registry > /dev/null; then
+    absent+=("registry (the package docker-distribution in Fedora)")
+  fi
   [ ${#absent[@]} -eq 0 ] || echo "Install these programs with this system's package manager: ${absent[*]}"
 }
 
@@ -287,7 +292,8 @@ creates_namespaces() { as_user "$1" --user --map-root-user --net true 2> /dev/nu
 
 # --- the uplink's device, which udev normally opens to all users
 
-lacks_tun() { ! as_user test -r $tun -a -w $tun; }
+# The shell's own test asks the kernel. The program of that name from uutils ignores access control lists.
+lacks_tun() { ! as_user "$BASH" -c "[ -r $tun ] && [ -w $tun ]"; }
 
 add_tun() {
   if [ ! -e $tun ] && modprobe tun 2> /dev/null; then

@@ -1,4 +1,4 @@
-"""The lab's image registry: Debian's docker-registry on the lab's gateway address."""
+"""The lab's image registry: CNCF Distribution, on the lab's gateway address."""
 
 import shutil
 import subprocess
@@ -27,9 +27,7 @@ def start_registry(directory: Path, switch: Switch, address: str = "0.0.0.0") ->
 
     Raises RuntimeError naming the package to install, or the log to read.
     """
-    binary = shutil.which("docker-registry")
-    if binary is None:
-        raise RuntimeError(f"docker-registry is not installed; run {install_advice('docker-registry')}")
+    binary = registry_program()
     storage = directory / "storage"
     storage.mkdir(parents=True, exist_ok=True)
     config = directory / "config.yml"
@@ -46,6 +44,14 @@ def start_registry(directory: Path, switch: Switch, address: str = "0.0.0.0") ->
     with killed_on_failure(process):
         wait_for_start(find_problem, [process.pid])
         return ProcessHandle.of(process.pid)
+
+
+def registry_program() -> str:
+    """Only Debian and its derivatives rename the program. Raises RuntimeError naming the package."""
+    program = shutil.which("docker-registry") or shutil.which("registry")
+    if program is None:
+        raise RuntimeError(f"docker-registry is not installed; run {install_advice('docker-registry')}")
+    return program
 
 
 def _is_listening(switch: Switch) -> bool:

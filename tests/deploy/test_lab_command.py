@@ -8,9 +8,11 @@ import pytest
 from click.testing import CliRunner
 
 from pyswarm.common.sudo import sudo_command
-from pyswarm.deploy.lab import cli, rootless
+from pyswarm.deploy.lab import cli, registry, rootless
 from pyswarm.deploy.lab.cli import execute, lab
 from pyswarm.deploy.lab.lab import Lab
+from pyswarm.deploy.lab.machine import LabHost
+from pyswarm.proto.paths import NodePaths
 
 
 @pytest.mark.parametrize(
@@ -47,6 +49,27 @@ def test_a_host_that_is_off_is_named_as_the_cause(
     result = CliRunner().invoke(lab, [command, "m1"])
     start = sudo_command("lab", "up", "--name", "trial")
     assert (result.exit_code, result.output) == (1, f"Error: host m1 is down; `{start}` starts it again\n")
+
+
+def test_docker_on_a_host_reaches_that_hosts_engine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    trial = Lab.create("trial", managers=1, workers=1, labs=tmp_path)
+    environments: list[dict[str, str]] = []
+    monkeypatch.setattr(cli, "_enter", lambda _name: trial)
+    monkeypatch.setattr(LabHost, "command", lambda _host, arguments: arguments)
+    monkeypatch.setattr(os, "execvpe", lambda _file, _argv, environment: environments.append(environment))
+
+    assert CliRunner().invoke(lab, ["exec", "w1", "docker", "ps"]).exit_code == 0
+    assert environments[0]["DOCKER_HOST"] == f"unix://{NodePaths(trial.host('w1').state).docker_socket}"
+
+
+@pytest.mark.parametrize("name", ["docker-registry", "registry"])
+def test_the_registry_is_found_by_either_name(name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(RuntimeError, match="dnf install docker-distribution"):
+        registry.registry_program()
+
+    (tmp_path / name).touch(mode=0o755)
+    assert registry.registry_program() == str(tmp_path / name)
 
 
 @pytest.fixture

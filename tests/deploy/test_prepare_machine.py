@@ -28,7 +28,7 @@ mkdir /proc/sys/kernel /proc/sys/user
 install -m 666 /dev/null /dev/net/tun
 
 program() {{ rm -f /usr/bin/$1 /usr/sbin/$1; printf '#!/bin/sh\\n%s\\n' "$2" > /usr/bin/$1; chmod 755 /usr/bin/$1; }}
-program unshare true # the kernel refuses user namespaces in a chroot
+program unshare '[ $1 != --help ] || echo --map-auto' # the kernel refuses user namespaces in a chroot
 as_student() {{ setpriv --reuid 4321 --regid 4321 --clear-groups "$@"; }}
 check() {{ as_student {PREPARE} --check || echo status $?; }}
 export PREREQUISITES=installed
@@ -47,7 +47,7 @@ log_in() { mkdir -p $instance; echo "$@" > $instance/cgroup.controllers; }
 UBUNTU = """
 echo 1 > /proc/sys/kernel/apparmor_restrict_unprivileged_userns
 mkdir -p /etc/apparmor.d
-program unshare 'grep -qs " $0 flags=(unconfined)" /srv/loaded-profile'
+program unshare '[ $1 != --help ] || exec echo --map-auto; grep -qs " $0 flags=(unconfined)" /srv/loaded-profile'
 program apparmor_parser 'cp $2 /srv/loaded-profile'
 """
 
@@ -114,6 +114,18 @@ def test_without_apt_the_programs_are_named(tmp_path: Path):
     assert "sudo" not in output
 
 
+def test_without_apt_the_registry_may_have_its_upstream_name(tmp_path: Path):
+    script = "rm /usr/bin/docker-registry; check; echo ---; program registry true; check"
+    without, with_registry = run(script, tmp_path).split("---\n")
+    assert "registry (the package docker-distribution" in without
+    assert with_registry == ""
+
+
+def test_access_to_the_tun_device_is_not_judged_by_the_program_test(tmp_path: Path):
+    """That of uutils ignores access control lists."""
+    assert run(f"program test false; {PREPARE} student", tmp_path) == f"Nothing was changed.\n{READY}"
+
+
 def test_new_subordinate_ids_overlap_no_range_and_no_user(tmp_path: Path):
     script = f"""
         printf 'late:300000:65536\\nearly:100000:65536' > /etc/subuid
@@ -174,6 +186,7 @@ def test_only_the_user_can_run_the_copy_of_unshare(tmp_path: Path):
         ("echo 0 > /proc/sys/user/max_user_namespaces", "turned off (user.max_user_namespaces=0)"),
         ("echo 0 > /proc/sys/kernel/unprivileged_userns_clone", "turned off (kernel.unprivileged_userns_clone=0)"),
         ("program unshare false", "refuses to create a user namespace"),
+        ("program unshare 'echo --map-root-user'", "util-linux 2.38"),
         ("touch /sys/fs/cgroup/cgroup.controllers", "no systemd"),
     ],
 )

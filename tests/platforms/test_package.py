@@ -73,6 +73,7 @@ def test_the_package_passes_the_workflows_smoke_test_and_runs_a_lab(system: Syst
         machine.shell(f"{CLONE}/deploy/install-prerequisites.sh --lab", seconds=APT_SECONDS)
         output = machine.check("pyswarm", "lab", "up", seconds=900)
         assert "Deploying the example ... done" in output
+        assert "the stack web, on port 8077" in output
         assert "  pyswarm lab dashboard" in output
 
 

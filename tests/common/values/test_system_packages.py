@@ -10,3 +10,7 @@ def test_each_package_manager_gets_its_own_names():
 
 def test_drbd_comes_without_the_mail_server_that_it_recommends():
     assert "`apt install --no-install-recommends drbd-utils kmod`" in install_advice("drbd-utils", "kmod")
+
+
+def test_the_programs_of_a_lab_have_their_names_in_fedora() -> None:
+    assert install_advice("busybox-static", "docker-registry").endswith("`dnf install busybox docker-distribution`")
