@@ -10,7 +10,6 @@ from typing import Any
 
 import click
 
-from pyswarm.cli.examples import example_of
 from pyswarm.cli.lazy_group import LazyGroup
 
 COMMON_OPTIONS = "Common options"
@@ -33,6 +32,8 @@ class Command(click.Command):
                 formatter.write_dl(rows)
 
     def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        from pyswarm.cli.examples import example_of  # only `--help` needs the table
+
         super().format_epilog(ctx, formatter)
         if example := example_of(ctx.command_path):
             with formatter.section("Example"):

@@ -1,4 +1,4 @@
-"""CLI error reporting: `Error: <cause>` and the remedy on standard error, and an exit status.
+"""CLI error reporting: warnings, `Error: <cause>` and the remedy on standard error, and an exit status.
 
 The status is 1 when the cluster or the machine rejects a request, 125 for an unknown flag or a bad flag value (as in
 Docker), and 130 for Ctrl-C.
@@ -9,12 +9,21 @@ import sys
 
 import click
 
+from pyswarm.cli.notices import Listener
 from pyswarm.common.printable import escape_message, escape_text
-from pyswarm.proto.errors import InvalidStackFile, SwarmError
+from pyswarm.proto.errors import InvalidStackFile, Problem, SwarmError
 
 EXIT_FAILURE = 1
 EXIT_BAD_FLAG = 125
 EXIT_INTERRUPTED = 130
+
+
+class StderrListener(Listener):
+    def warning(self, problem: Problem) -> None:
+        click.echo(f"Warning: {escape_message(str(problem))}", err=True)
+
+    def note(self, text: str) -> None:
+        click.echo(escape_text(text), err=True)
 
 
 def explain(error: Exception) -> tuple[str, int]:

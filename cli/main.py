@@ -7,8 +7,9 @@ from typing import Any
 
 import click
 
-from pyswarm.cli.failure import EXIT_INTERRUPTED, explain
+from pyswarm.cli.failure import EXIT_INTERRUPTED, StderrListener, explain
 from pyswarm.cli.lazy_group import Heading, Lazy, LazyGroup
+from pyswarm.cli.notices import listening
 from pyswarm.cli.output import escaped_streams, flush_or_discard_output, prepare
 from pyswarm.cli.settings import select_settings
 from pyswarm.common import set_up_process
@@ -154,6 +155,7 @@ class _Root(LazyGroup):
         return command
 
     @escaped_streams()
+    @listening(StderrListener())
     def main(self, args: Sequence[str] | None = None, **options: Any) -> Any:  # type: ignore[override]
         options.pop("standalone_mode", None)
         try:

@@ -9,8 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-import click
-
+from pyswarm.cli import notices
 from pyswarm.common import is_root_in_users_folder
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.paths import NodePaths
@@ -35,7 +34,7 @@ class SelectedContext:
         self.name = name
         self.config = config
         self.credentials = credentials
-        self._printed: set[str] = set()
+        self._reported: set[str] = set()
         self._is_announced = False
 
     def __str__(self) -> str:
@@ -48,10 +47,16 @@ class SelectedContext:
             self.notify(f"Using {self}{detail}")
 
     def notify(self, message: str) -> None:
-        """Print a message on standard error, only once even if the command connects several times."""
-        if message not in self._printed:
-            self._printed.add(message)
-            click.echo(message, err=True)
+        """Report a note only once, even if the command connects several times."""
+        if message not in self._reported:
+            self._reported.add(message)
+            notices.note(message)
+
+    def warn(self, message: str) -> None:
+        """Like `notify`, for a warning."""
+        if message not in self._reported:
+            self._reported.add(message)
+            notices.warn(message)
 
 
 @dataclass(frozen=True)
@@ -151,9 +156,15 @@ def config_directory() -> Path:
     """Return `PYSWARM_CONFIG`, or else the platform's directory for a user's configuration."""
     if override := os.environ.get("PYSWARM_CONFIG"):
         return Path(override)
-    default = Path(click.get_app_dir("pyswarm"))
+
+    if sys.platform == "win32":
+        base = os.environ.get("APPDATA", os.path.expanduser("~"))
+    elif sys.platform == "darwin":
+        base = os.path.expanduser("~/Library/Application Support")
+    else:
+        base = os.environ.get("XDG_CONFIG_HOME", "")
     # The XDG specification says to ignore an empty or relative XDG_CONFIG_HOME.
-    return default if default.is_absolute() else Path(os.path.expanduser("~/.config/pyswarm"))
+    return Path(base if os.path.isabs(base) else os.path.expanduser("~/.config"), "pyswarm")
 
 
 def give_to_home_owner(path: Path) -> None:

@@ -3,22 +3,14 @@
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import islice
-from typing import Final, NamedTuple
+from typing import Final
 
 import msgspec
 
-from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.errors import InvalidArgument, Problem
 
 PROBLEMS_MAX: Final = 30
 """The maximum number of problems reported at once. Validation stops there."""
-
-
-class Problem(NamedTuple):
-    """A validation problem, its remedy, and the error class to raise if it is the only problem."""
-
-    message: str
-    remedy: str
-    error: type[InvalidArgument] = InvalidArgument
 
 
 def raise_if_any(subject: str, problems: Iterable[Problem]) -> None:

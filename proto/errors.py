@@ -28,7 +28,7 @@ code, remedy) and rebuilds the same class on the other side, so that the CLI can
 
 import re
 from enum import StrEnum
-from typing import ClassVar, Final
+from typing import ClassVar, Final, NamedTuple
 
 RESET_MANAGER_REMEDY: Final = "On another manager: `pyswarm node demote` and then `pyswarm node promote` this node."
 """The remedy for a manager with an unusable certificate or state: demotion discards both."""
@@ -112,6 +112,29 @@ class InvalidArgument(SwarmError):
     def __init__(self, message: str, *, remedy: str | None = None, reason: str = "") -> None:
         message = _shorten(without_credentials(message))
         super().__init__(message, remedy=None if remedy is None else _shorten(remedy), reason=reason)
+
+
+class Problem(NamedTuple):
+    """What is wrong, and what to do about it: a warning, a finding, or an error that has not been raised.
+
+    The two parts stay apart until they are shown. `error` is the class to raise if validation finds only this problem.
+    """
+
+    message: str
+    remedy: str = ""
+    error: type[InvalidArgument] = InvalidArgument
+
+    def __str__(self) -> str:
+        return f"{self.message}\n{self.remedy}" if self.remedy else self.message
+
+
+class SwarmWarning(UserWarning):
+    """A `Problem` that did not stop an operation, as the module `warnings` reports it to a Python program."""
+
+    def __init__(self, message: str, *, remedy: str = "") -> None:
+        super().__init__(str(Problem(message, remedy)))
+        self.message = message
+        self.remedy = remedy
 
 
 def _shorten(text: str) -> str:

@@ -17,7 +17,7 @@ from pyswarm.cli.view.table import Column, Row, json_text, render_list, render_t
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.common.printable import escape_line, escape_message
-from pyswarm.proto.errors import InvalidArgument, SwarmError
+from pyswarm.proto.errors import InvalidArgument, Problem, SwarmError
 
 Command = Callable[..., Any]
 T = TypeVar("T")
@@ -180,9 +180,9 @@ def echo_stderr(text: str) -> None:
     click.echo(text, err=True)
 
 
-def echo_warnings(warnings: Iterable[str]) -> None:
+def echo_warnings(warnings: Iterable[Problem | str]) -> None:
     for warning in warnings:
-        echo_stderr(f"Warning: {escape_message(warning)}")
+        echo_stderr(f"Warning: {escape_message(str(warning))}")
 
 
 async def run_for_each(names: Sequence[str], action: Callable[[str], Awaitable[T]]) -> tuple[list[T], list[SwarmError]]:

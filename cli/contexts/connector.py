@@ -120,9 +120,8 @@ class Connector:
                 raise
             context.learn(renewal_failed_at=now)
             expiry = format_date(validity_of(context.learned.certificate_pem)[1])
-            context.selected.notify(
-                f"Warning: failed to renew the certificate for {context.selected}, which expires on {expiry}: "
-                f"{error.message}"
+            context.selected.warn(
+                f"failed to renew the certificate for {context.selected}, which expires on {expiry}: {error.message}"
             )
             return False
         return True
@@ -153,7 +152,7 @@ class Connector:
         connection, identity = await self._dialer.dial_first(addresses, who_am_i)
         learn_cluster(context, identity.cluster, identity.user, connection.address)
         if warning := expiry_warning(identity.user.spec.name, identity.user.spec.expires_at, now=identity.time):
-            context.selected.notify(warning)
+            context.selected.warn(warning)
         return connection
 
     async def _renew_after(self, failure: NoManagerAnswered, *, is_renewed: bool) -> bool:
@@ -210,7 +209,7 @@ def expiry_warning(user: str, expires_at: float, *, now: float) -> str:
     if not expires_at or expires_at - now > EXPIRY_WARNING_SECONDS:
         return ""
     return (
-        f"Warning: user {user} expires on {format_date(expires_at)}. "
+        f"user {user} expires on {format_date(expires_at)}. "
         f"An admin can extend that with `pyswarm user update {user} --expires DURATION`."
     )
 

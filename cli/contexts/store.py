@@ -154,7 +154,7 @@ def load_context(selected: SelectedContext) -> Context:
     except FileNotFoundError:
         raise no_such_context(selected.name) from None
     if sys.platform != "win32" and mode & 0o077:
-        selected.notify(f"Warning: other users may be able to read the key in {file}: run `chmod 600` on it")
+        selected.warn(f"other users may be able to read the key in {file}: run `chmod 600` on it")
     try:
         config = msgspec.json.decode(content.decode("utf-8-sig"), type=ContextConfig)
         check_pem(config.credentials)

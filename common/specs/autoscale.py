@@ -10,7 +10,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.common.problems import Problem
 from pyswarm.common.values.units import (
     format_bytes,
     format_duration,
@@ -20,7 +19,7 @@ from pyswarm.common.values.units import (
     parse_nano_cpus,
     whole_number,
 )
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Problem
 from pyswarm.proto.model.resources import ResourceRequirements, Resources
 from pyswarm.proto.model.spec import Autoscale, ServiceSpec, TaskSpec
 from pyswarm.proto.model.states import CompanionKind

@@ -2,8 +2,8 @@
 
 from collections.abc import Iterator, Sequence
 
-from pyswarm.common.problems import Problem
 from pyswarm.common.values.units import whole_number
+from pyswarm.proto.errors import Problem
 
 REMEDY = "Write increasing task counts or percentages: 1,25%."
 

@@ -10,12 +10,11 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-from pyswarm.common.problems import Problem
 from pyswarm.common.template.placeholders import expand_placeholders, placeholder_names
 from pyswarm.common.values.log_address import LogAddress, parse_address
 from pyswarm.common.values.patterns import checked_pattern
 from pyswarm.common.values.units import parse_bytes, whole_number
-from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.errors import InvalidArgument, Problem
 from pyswarm.proto.model.spec import LOG_DRIVERS, LogDriver, ServiceSpec
 
 JSON_FILE: Final = "json-file"

@@ -10,11 +10,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.common.problems import Problem
 from pyswarm.common.specs.log_settings import SECRET_OPTIONS
 from pyswarm.common.specs.storage.image_mounts import SEED_DIGEST_LABEL
 from pyswarm.common.specs.storage.volume_options import CLUSTER, LOCAL
-from pyswarm.proto.errors import without_credentials
+from pyswarm.proto.errors import Problem, without_credentials
 from pyswarm.proto.model.spec import (
     ContainerSpec,
     HealthConfig,

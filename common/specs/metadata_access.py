@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from pyswarm.common.problems import Problem
+from pyswarm.proto.errors import Problem
 from pyswarm.proto.model.networks import MetadataAccess
 from pyswarm.proto.model.spec import ServiceSpec, containers_of
 

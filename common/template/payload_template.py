@@ -7,11 +7,10 @@ fields of placeholders.py, and functions that return the task's environment vari
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
-from pyswarm.common.problems import Problem
 from pyswarm.common.template.engine import compile_template
 from pyswarm.common.template.expression import NoSuchField
 from pyswarm.common.template.placeholders import PLACEHOLDERS, nested_fields
-from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.errors import InvalidArgument, Problem
 
 TEMPLATE_DRIVER: Final = "golang"
 """The only template driver, as in Swarm."""

@@ -12,9 +12,8 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
-from pyswarm.common.problems import Problem
 from pyswarm.common.template.actions import actions_in, split_at_quotes
-from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.errors import InvalidArgument, Problem
 
 PLACEHOLDERS: Final = (
     ".Service.ID",

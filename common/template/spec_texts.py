@@ -4,8 +4,8 @@ from collections.abc import Callable, Iterator
 
 from msgspec.structs import replace
 
-from pyswarm.common.problems import Problem
 from pyswarm.common.template.actions import actions_in
+from pyswarm.proto.errors import Problem
 from pyswarm.proto.model.spec import ContainerSpec, Mount, ServiceSpec, containers_of
 
 

@@ -4,10 +4,10 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from pyswarm.common.problems import Problem
 from pyswarm.common.validation.confinement import tuning_problems
 from pyswarm.common.validation.container import container_problems
 from pyswarm.common.validation.resources import requirement_problems
+from pyswarm.proto.errors import Problem
 from pyswarm.proto.model.confinement import AUTO, Confinement
 from pyswarm.proto.model.spec import COMPANIONS_MAX, Companion, ContainerSpec, HealthConfig, TaskSpec, container_names
 from pyswarm.proto.model.states import CompanionKind

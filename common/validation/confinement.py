@@ -10,8 +10,9 @@ from typing import Final
 
 import msgspec
 
-from pyswarm.common.problems import Problem, negative_problems, problems_from
+from pyswarm.common.problems import negative_problems, problems_from
 from pyswarm.common.specs.devices.device_text import are_permissions, is_cdi_name, parse_rule
+from pyswarm.proto.errors import Problem
 from pyswarm.proto.model.confinement import (
     ALL_DEVICES,
     CDI,

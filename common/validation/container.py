@@ -3,7 +3,7 @@
 import re
 from collections.abc import Iterator
 
-from pyswarm.common.problems import Problem, negative_problems, problems_from
+from pyswarm.common.problems import negative_problems, problems_from
 from pyswarm.common.rules.node_support.windows import is_drive_path, is_windows_path
 from pyswarm.common.specs.metadata_access import metadata_label_problems
 from pyswarm.common.specs.storage.backup_labels import backup_label_problems, default_label_problems
@@ -21,7 +21,7 @@ from pyswarm.common.values.capability_names import CAPABILITIES
 from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.common.values.signals import is_signal
 from pyswarm.common.values.volume_name import is_volume_name
-from pyswarm.proto.errors import InvalidReference
+from pyswarm.proto.errors import InvalidReference, Problem
 from pyswarm.proto.model.confinement import AUTO, LAYER_LIMIT_MAX_BYTES, LAYER_LIMIT_MIN_BYTES, OF_THE_NODE
 from pyswarm.proto.model.spec import ContainerSpec, Mount, VolumeSpec, image_of_mount
 from pyswarm.proto.model.states import MountType

@@ -4,7 +4,8 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from pyswarm.common.problems import Problem, negative_problems
+from pyswarm.common.problems import negative_problems
+from pyswarm.proto.errors import Problem
 from pyswarm.proto.model.spec import ContainerSpec, HealthConfig
 
 HTTP_KINDS: Final = ("HTTP", "HTTPS")

@@ -9,8 +9,7 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from pyswarm.common.problems import Problem
-from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.errors import InvalidArgument, Problem
 from pyswarm.proto.model.spec import HOST_GATEWAY, ContainerSpec, Ulimit
 
 ULIMITS: Final = frozenset(

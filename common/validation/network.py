@@ -8,11 +8,11 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from pyswarm.common.problems import Problem, label_problems, problems_from, raise_if_any, size_problems
+from pyswarm.common.problems import label_problems, problems_from, raise_if_any, size_problems
 from pyswarm.common.specs.constraint import parse_constraint
 from pyswarm.common.values.subnets import HOST_BITS_MIN, AnySubnet, parse_address, parse_subnet, parse_usable_subnet
 from pyswarm.common.values.units import whole_number
-from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.errors import InvalidArgument, Problem
 from pyswarm.proto.model.networks import (
     BRIDGE,
     BUILT_IN,

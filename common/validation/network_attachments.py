@@ -7,10 +7,10 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from pyswarm.common.problems import Problem
 from pyswarm.common.specs.replica_alias import without_condition
 from pyswarm.common.template.placeholders import is_template, placeholder_names, substitute_placeholders
 from pyswarm.common.values.ports import PORT_MAX
+from pyswarm.proto.errors import Problem
 from pyswarm.proto.model.networks import BUILT_IN, HOST, INGRESS, NONE, NetworkReference, PortMapping
 from pyswarm.proto.model.spec import ServiceSpec
 

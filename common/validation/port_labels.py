@@ -3,7 +3,6 @@
 from collections.abc import Iterator
 from itertools import combinations
 
-from pyswarm.common.problems import Problem
 from pyswarm.common.specs.port_access import (
     LABEL_PREFIX,
     Access,
@@ -12,7 +11,7 @@ from pyswarm.common.specs.port_access import (
     parse_port_list,
     target_of,
 )
-from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.errors import InvalidArgument, Problem
 from pyswarm.proto.model.spec import ServiceSpec, containers_of, uses_host_network
 
 _ENTRIES_MAX = 200

@@ -3,8 +3,9 @@
 from collections.abc import Iterator
 from typing import Final
 
-from pyswarm.common.problems import Problem, negative_problems, problems_from
+from pyswarm.common.problems import negative_problems, problems_from
 from pyswarm.common.specs.devices.generic_resources import parse_reservation
+from pyswarm.proto.errors import Problem
 from pyswarm.proto.model.resources import MEMORY_LIMIT_MIN_BYTES, PIDS_MAX, ResourceRequirements, Resources
 
 MIN_NANO_CPUS: Final = 1_000_000

@@ -7,7 +7,6 @@ import re
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from pyswarm.common.problems import Problem
 from pyswarm.common.values.route_options import (
     BACKENDS,
     DAY_SECONDS,
@@ -18,7 +17,7 @@ from pyswarm.common.values.route_options import (
     redirect_options,
 )
 from pyswarm.common.values.routes import enclosing_paths
-from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.errors import InvalidArgument, Problem
 from pyswarm.proto.model.routes import Route, RouteOptions
 
 NETWORKS_MAX: Final = 256

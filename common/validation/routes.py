@@ -7,7 +7,7 @@ wildcard has a certificate or a DNS provider.
 from collections.abc import Iterator
 from typing import Final
 
-from pyswarm.common.problems import Problem, problems_from
+from pyswarm.common.problems import problems_from
 from pyswarm.common.validation.route_options import options_problems
 from pyswarm.common.values.routes import (
     ANY_HOST,
@@ -19,7 +19,7 @@ from pyswarm.common.values.routes import (
     parse_target_port,
     route_key,
 )
-from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.errors import InvalidArgument, Problem
 from pyswarm.proto.model.networks import HOST, NONE
 from pyswarm.proto.model.routes import NO_OPTIONS, ProxySpec, Route, is_in_domain, is_private_host
 from pyswarm.proto.model.spec import ServiceSpec

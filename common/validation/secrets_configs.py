@@ -5,10 +5,11 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from pyswarm.common.problems import Problem, raise_if_any
+from pyswarm.common.problems import raise_if_any
 from pyswarm.common.template.payload_template import TEMPLATE_DRIVER, template_problems
 from pyswarm.common.values.signals import is_signal
 from pyswarm.common.values.units import whole_number
+from pyswarm.proto.errors import Problem
 from pyswarm.proto.model.spec import ConfigReference, ConfigSpec, ContainerSpec, FileTarget, SecretReference, SecretSpec
 
 SECRET_BYTES_MAX: Final = 500 * 1024 - 1

@@ -9,14 +9,7 @@ from collections.abc import Iterator
 from enum import IntEnum
 from typing import Final
 
-from pyswarm.common.problems import (
-    Problem,
-    label_problems,
-    negative_problems,
-    problems_from,
-    raise_if_any,
-    size_problems,
-)
+from pyswarm.common.problems import label_problems, negative_problems, problems_from, raise_if_any, size_problems
 from pyswarm.common.rules.storage.persistence import PERSISTENT_LABEL, PERSISTENT_VALUES, requested_persistence
 from pyswarm.common.specs.affinity import parse_affinity
 from pyswarm.common.specs.autoscale import autoscale_problems
@@ -48,7 +41,7 @@ from pyswarm.common.values.cron import check_schedule
 from pyswarm.common.values.object_name import NAME_CHARACTERS_MAX, NAME_REMEDY, is_object_name
 from pyswarm.common.values.ports import is_loopback_ipv4
 from pyswarm.common.values.units import whole_number
-from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.errors import InvalidArgument, Problem
 from pyswarm.proto.model.spec import (
     MODES,
     PRIORITY_MAX,

@@ -6,10 +6,10 @@ The runtime enters the user namespace last, so the container's other namespaces 
 from collections.abc import Iterator
 from typing import Final
 
-from pyswarm.common.problems import Problem
 from pyswarm.common.rules.node_support.windows import runs_only_on_windows
 from pyswarm.common.values.capability_names import DEFAULT_CAPABILITIES
 from pyswarm.common.values.units import whole_number
+from pyswarm.proto.errors import Problem
 from pyswarm.proto.model.confinement import AUTO, OF_THE_NODE, USER_NAMESPACE_IDS, Confinement
 from pyswarm.proto.model.spec import ContainerSpec, TaskSpec, containers_of, files_of, uses_host_network
 

@@ -6,9 +6,10 @@ from typing import Final
 
 from msgspec.structs import astuple
 
-from pyswarm.common.problems import Problem, raise_if_any
+from pyswarm.common.problems import raise_if_any
 from pyswarm.common.values.object_name import NAME_CHARACTERS_MAX, NAME_REMEDY, is_object_name
 from pyswarm.common.values.units import format_bytes
+from pyswarm.proto.errors import Problem
 from pyswarm.proto.model.confinement import LAYER_LIMIT_MAX_BYTES, LAYER_LIMIT_MIN_BYTES
 from pyswarm.proto.model.resources import MEMORY_LIMIT_MIN_BYTES
 from pyswarm.proto.model.users import Quota, UserRole, UserSpec

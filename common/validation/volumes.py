@@ -7,7 +7,6 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from pyswarm.common.problems import Problem
 from pyswarm.common.specs.storage.cluster_volumes import (
     SLOTS_MAX,
     cluster_mounts,
@@ -18,6 +17,7 @@ from pyswarm.common.specs.storage.cluster_volumes import (
 )
 from pyswarm.common.specs.storage.failover import ALWAYS, FAILOVER_LABEL, FAILOVER_MODES, SAFE
 from pyswarm.common.specs.storage.volume_options import is_named_volume, is_node_local_volume
+from pyswarm.proto.errors import Problem
 from pyswarm.proto.model.spec import Mount, ServiceSpec, TaskSpec, mounts_of
 from pyswarm.proto.model.states import MountType, VolumePolicy
 

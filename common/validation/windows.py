@@ -7,9 +7,9 @@ import ntpath
 from collections.abc import Iterator
 from typing import Final
 
-from pyswarm.common.problems import Problem
 from pyswarm.common.rules.node_support.windows import has_windows_paths, is_drive_path
 from pyswarm.common.template.placeholders import has_placeholder
+from pyswarm.proto.errors import Problem
 from pyswarm.proto.model.spec import ISOLATION_MODES, PIPE_PREFIX, ContainerSpec, Mount, is_named_pipe
 from pyswarm.proto.model.states import MountType
 

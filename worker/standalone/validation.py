@@ -8,12 +8,13 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from pyswarm.common.problems import Problem, raise_if_any
+from pyswarm.common.problems import raise_if_any
 from pyswarm.common.rules.node_support.windows import has_windows_paths
 from pyswarm.common.specs.log_settings import log_driver_problems
 from pyswarm.common.validation.confinement import tuning_problems
 from pyswarm.common.validation.container import container_problems
 from pyswarm.common.validation.user_namespace import user_namespace_problems
+from pyswarm.proto.errors import Problem
 from pyswarm.proto.model.confinement import Tuning
 from pyswarm.proto.model.networks import NetworkReference
 from pyswarm.proto.model.resources import MEMORY_LIMIT_MIN_BYTES, PIDS_MAX, Resources

@@ -14,4 +14,4 @@ async def announce_lab(settings: Settings) -> None:
         # Without the uplink no manager answers either, and that error has the remedy.
         with suppress(Unavailable):
             if outage := (await asyncio.to_thread(uplink_status, directory, update_ports=False)).outage:
-                settings.context.notify(f"Warning: {outage}")
+                settings.context.warn(outage)

@@ -10,7 +10,7 @@ from itertools import islice
 
 from msgspec.structs import replace
 
-from pyswarm.common.problems import Problem
+from pyswarm.proto.errors import Problem
 from pyswarm.proto.model.confinement import GPU, OF_CONTAINER, Confinement
 from pyswarm.proto.model.resources import GenericResource, ResourceRequirements
 from pyswarm.proto.model.spec import ContainerSpec, TaskSpec

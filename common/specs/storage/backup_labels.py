@@ -5,10 +5,11 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.common.problems import Problem, problems_from
+from pyswarm.common.problems import problems_from
 from pyswarm.common.specs.storage.volume_options import is_cluster_mount, is_node_local_volume
 from pyswarm.common.values.cron import check_schedule
 from pyswarm.common.values.keep_policy import parse_keep
+from pyswarm.proto.errors import Problem
 from pyswarm.proto.model.spec import CronSchedule, Mount, ServiceSpec, TaskSpec, mounts_of
 from pyswarm.proto.model.volumes import BackupPolicy
 

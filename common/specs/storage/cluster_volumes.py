@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from pyswarm.common.problems import Problem, problems_from, raise_if_any
+from pyswarm.common.problems import problems_from, raise_if_any
 from pyswarm.common.specs.storage.backup_labels import OFF, TARGET_LABEL, policy_problems
 from pyswarm.common.specs.storage.volume_options import CLUSTER as CLUSTER
 from pyswarm.common.specs.storage.volume_options import EXISTING_VOLUME, is_existing_cluster_mount
@@ -18,7 +18,7 @@ from pyswarm.common.template.placeholders import expand_placeholders, has_placeh
 from pyswarm.common.values.keep_policy import parse_keep
 from pyswarm.common.values.units import format_bytes, parse_bytes, parse_duration
 from pyswarm.common.values.volume_name import is_volume_name
-from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.errors import InvalidArgument, Problem
 from pyswarm.proto.model.spec import ContainerSpec, Mount, ServiceSpec, TaskSpec, map_containers, mounts_of
 from pyswarm.proto.model.volumes import BackupPolicy
 

@@ -7,7 +7,7 @@ them into `Mount.single_node`.
 from collections.abc import Iterator
 from typing import Final
 
-from pyswarm.common.problems import Problem
+from pyswarm.proto.errors import Problem
 from pyswarm.proto.model.spec import Mount, ServiceSpec, mounts_of
 
 SINGLE_NODE_LABEL: Final = "com.pyswarm.single-node"

@@ -9,8 +9,8 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from pyswarm.common.problems import Problem
 from pyswarm.common.template.placeholders import has_placeholder
+from pyswarm.proto.errors import Problem
 from pyswarm.proto.model.spec import Mount, TaskSpec, VolumeSpec, mounts_of
 from pyswarm.proto.model.states import MountType
 

@@ -7,11 +7,12 @@ from collections.abc import Collection, Iterator
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Final
 
-from pyswarm.common.problems import Problem, problems_from
+from pyswarm.common.problems import problems_from
 from pyswarm.common.values.route_options import parse_network
 from pyswarm.manager.core.references.proxy_network import has_routes, proxy_settings
 from pyswarm.manager.features.routes.table import proxy_ports
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.errors import Problem
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.model.routes import PROXY_NAME, STANDARD_PORTS, ProxySpec
 from pyswarm.proto.ports import API_PORT, BOOTSTRAP_PORT, LAYERS_PORT, RAFT_PORT

@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 
 from msgspec.structs import replace
 
-from pyswarm.common.problems import Problem, negative_problems, problems_from, raise_if_any, size_problems
+from pyswarm.common.problems import negative_problems, problems_from, raise_if_any, size_problems
 from pyswarm.common.specs.constraint import parse_constraint
 from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.manager.core.references.proxy_network import (
@@ -27,7 +27,7 @@ from pyswarm.manager.features.routes.table import ServiceRoute, all_routes, prox
 from pyswarm.manager.hidden_names import mask_names
 from pyswarm.manager.store.changes import Create, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument
+from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, Problem
 from pyswarm.proto.model.routes import DEFAULT_ACME_DIRECTORY, DEFAULT_ACME_TERMS, PROXY_NAME, Proxy, ProxySpec
 
 DEFAULT_REPLICAS: Final = 3

@@ -119,12 +119,13 @@ async def test_calls_that_wait_for_one_connection_fail_together(managers: TwoMan
     assert await renew(managers.channel) == "first:m"
 
 
-async def test_the_context_is_named_once_before_a_write(managers: TwoManagers, capsys: pytest.CaptureFixture[str]):
+async def test_the_context_is_named_once_before_a_write(managers: TwoManagers, caplog: pytest.LogCaptureFixture):
+    caplog.set_level("INFO", logger="pyswarm")
     await nodes(managers.channel)
-    assert capsys.readouterr().err == ""
+    assert caplog.messages == []
     await renew(managers.channel)
     await renew(managers.channel)
-    assert capsys.readouterr().err == "Using context prod\n"
+    assert caplog.messages == ["Using context prod"]
 
 
 async def test_a_silent_manager_does_not_cost_the_connect_timeout(

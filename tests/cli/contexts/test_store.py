@@ -182,4 +182,4 @@ def test_when_a_certificate_is_renewed(ca: ClusterCA, credentials: Credentials) 
 
 def test_the_warning_begins_14_days_before_the_user_expires() -> None:
     assert expiry_warning("ann", 20 * DAY, now=5.9 * DAY) == expiry_warning("ann", 0, now=DAY) == ""
-    assert expiry_warning("ann", 20 * DAY, now=6 * DAY).startswith("Warning: user ann expires on 1970-01-21.")
+    assert expiry_warning("ann", 20 * DAY, now=6 * DAY).startswith("user ann expires on 1970-01-21.")

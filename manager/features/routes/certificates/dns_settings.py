@@ -9,7 +9,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.common.problems import Problem, raise_if_any
+from pyswarm.common.problems import raise_if_any
 from pyswarm.common.validation.routes import lacks_dns_provider
 from pyswarm.common.values.routes import parse_host
 from pyswarm.manager.core.ownership.dependents import Dependents
@@ -18,7 +18,7 @@ from pyswarm.manager.core.tasks.managed_objects import is_managed
 from pyswarm.manager.features.routes.table import all_routes
 from pyswarm.manager.hidden_names import mask_names
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.errors import FailedPrecondition, NotFound
+from pyswarm.proto.errors import FailedPrecondition, NotFound, Problem
 from pyswarm.proto.model.objects import STACK_LABEL, VERSION_OF_LABEL
 from pyswarm.proto.model.routes import DNS_WAIT_SECONDS_MAX, ProxySpec
 
