@@ -33,6 +33,9 @@ MANAGERS_LACK_RELEASES: Final = True
 While one of them remains, an upgraded leader stores a `stack deploy` as they do.
 """
 
+MANAGERS_LACK_HANG_UP: Final = True
+"""They refuse `ExecConfig.hangs_up`."""
+
 
 def managers_ignore_port_labels(labels: Collection[str]) -> bool:
     """They would store a label that restricts a port, and open the port. A request's `has_port_labels` stops them."""

@@ -86,7 +86,9 @@ class ProcessCalls:
             streams.close()
             raise
         self._emit_exec_events(config, record, exec_process)
-        session = ExecSession(exec_process, streams, self._tasks, timeout_seconds=config.timeout_seconds or None)
+        session = ExecSession(
+            exec_process, streams, self._tasks, timeout_seconds=config.timeout_seconds or None, hangs_up=config.hangs_up
+        )
         self._sessions.add(session.task)
         session.task.add_done_callback(self._sessions.discard)
         feed_task = None if inputs is None else self._tasks.create_task(_feed(session, inputs))

@@ -37,7 +37,9 @@ class ExecSession:
         tasks: asyncio.TaskGroup,
         *,
         timeout_seconds: float | None = None,
+        hangs_up: bool = False,
     ) -> None:
+        self._hangs_up_at_once = hangs_up
         self._process = process
         self._timeout_seconds = timeout_seconds
         self._timed_out = False
@@ -78,7 +80,7 @@ class ExecSession:
         await self._input_lost.wait()
         if self._streams.stdin is None:
             return
-        if self._streams.is_tty:
+        if self._streams.is_tty and not self._hangs_up_at_once:
             # A command that is at work, such as a migration, may finish first.
             await asyncio.sleep(_TERMINAL_POLL_SECONDS)
             with suppress(OSError, termios.error):  # the terminal is unusable, so nothing waits for it

@@ -21,10 +21,10 @@ from aiohttp.test_utils import TestClient, TestServer
 from pyswarm.cli.dashboard.records import Viewer
 from pyswarm.cli.dashboard.security import LOCKED, secure_application
 from pyswarm.cli.dashboard.terminal import routes, shell
-from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.errors import InvalidArgument, Reason
 from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.v1.relay_pb2 import RelayedTask
-from pyswarm.proto.v1.runtime_pb2 import ExecEnd, ExecInput, ExecOutput
+from pyswarm.proto.v1.runtime_pb2 import ExecConfig, ExecEnd, ExecInput, ExecOutput
 
 OPEN = '{"type": "open", "task": "abc", "rows": 24, "columns": 80}'
 
@@ -128,17 +128,23 @@ class ClosedSocket:
             yield message
 
 
-async def test_a_shell_is_hung_up_if_its_tab_was_closed_while_it_started():
+@pytest.mark.parametrize("is_manager_older", [False, True])
+async def test_a_shell_is_hung_up_if_its_tab_was_closed_while_it_started(is_manager_older: bool):
     inputs: asyncio.Queue[ExecInput] = asyncio.Queue()
-    signals = []
+    signals, hangs_up = [], []
 
     async def outputs() -> AsyncIterator[ExecOutput]:
         signals.append((await inputs.get()).signal)
         yield ExecOutput(end=ExecEnd(exit_code=129))
 
-    stream = SimpleNamespace(task=RelayedTask(), send=inputs.put, process_outputs=outputs)
-    relay: Any = SimpleNamespace(execute=lambda *_: nullcontext(stream))
+    def execute(_: str, config: ExecConfig) -> Any:
+        if is_manager_older and config.hangs_up:
+            raise InvalidArgument("unknown field", reason=Reason.UNKNOWN_FIELD)
+        hangs_up.append(config.hangs_up)
+        return nullcontext(SimpleNamespace(task=RelayedTask(), send=inputs.put, process_outputs=outputs))
+
+    relay: Any = SimpleNamespace(execute=execute)
     socket: Any = ClosedSocket()
     with pytest.raises(ConnectionResetError):
         await shell.run_shell(socket, relay, shell.Open("abc", 24, 80), cluster="prod")
-    assert signals == ["SIGHUP"]
+    assert (signals, hangs_up) == (["SIGHUP"], [not is_manager_older])

@@ -224,6 +224,12 @@ async def test_a_terminal_without_a_caller_is_hung_up_once_it_waits_for_input(ho
     assert (await execute(host, "ls", f"/before-{reader}")).code == 0
 
 
+async def test_a_terminal_that_hangs_up_ends_with_the_job_of_its_shell(host: RuntimeHost) -> None:
+    job = [pb.ExecInput(data=b"(echo u''p; exec sleep 7531)\n")]
+    await host.gone(await abandoned(host, "exec sh -i", then=job, tty=True, hangs_up=True))
+    assert (await execute(host, *sh("while ps | grep -q '[s]leep 7531'; do sleep 0.05; done"))).code == 0
+
+
 async def test_a_caller_that_only_awaits_the_exit_status_gets_that_of_the_hangup(host: RuntimeHost) -> None:
     result = await execute(host, "cat", then=[pb.ExecInput(hang_up=True)], tty=True, stdin=True)
     assert result.code == 128 + signal.SIGHUP
