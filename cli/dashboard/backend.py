@@ -47,10 +47,11 @@ class Backend:
         self.credentials = Credentials(SYSTEM_CLOCK)
         self.has_terminal = False
         self.changed = ChangeSignal()
-        self.mirror = Mirror(client, self._identify, self.changed.notify)
+        self.mirror = Mirror(client, self._identify, self._mirror_changed)
         self.subscriptions = Subscriptions(
             group, partial(follow, client=client, mirror=self.mirror), self.changed.notify
         )
+        self._queried_as = self.mirror.viewer
         self._is_read_only = options.is_read_only
         self._port_access = port_access(settings, options.lab_directory)
 
@@ -77,6 +78,17 @@ class Backend:
             port_access=self._port_access,
             results=self.subscriptions.results,
         )
+
+    def retry(self) -> None:
+        """Repeat what the managers have denied, since the user has loaded a page."""
+        self.mirror.retry()
+        self.subscriptions.retry()
+
+    def _mirror_changed(self) -> None:
+        if self.viewer != self._queried_as:
+            self._queried_as = self.viewer
+            self.subscriptions.restart()
+        self.changed.notify()
 
     async def _identify(self) -> Viewer:
         if self.settings.context is None:

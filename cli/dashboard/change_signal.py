@@ -16,7 +16,7 @@ class ChangeSignal:
         self._event.set()
         self._event = asyncio.Event()
 
-    async def wait(self, count: int, *, timeout_seconds: float) -> None:
+    async def wait(self, count: int, *, timeout_seconds: float | None) -> None:
         """Return once there has been a change since `count` was read, or after the timeout."""
         if self.count == count:
             with suppress(TimeoutError):

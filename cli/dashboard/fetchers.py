@@ -22,6 +22,8 @@ from pyswarm.cli.client.storage.node_storage import query_nodes
 from pyswarm.cli.dashboard import records
 from pyswarm.cli.dashboard.log_lines import segments_of
 from pyswarm.cli.dashboard.mirror import Mirror, error_text, pause_after
+from pyswarm.cli.dashboard.pages import audit
+from pyswarm.cli.dashboard.pages.events import event_matches
 from pyswarm.cli.view.cluster.raft import raft_json
 from pyswarm.cli.view.node_storage import node_volume_rows
 from pyswarm.common.audit_record import Record, parse_line
@@ -29,9 +31,11 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.proto.codec.messages import from_message
-from pyswarm.proto.errors import Unavailable
+from pyswarm.proto.errors import SwarmError, Unavailable
+from pyswarm.proto.model.objects import Node
+from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.model.users import UserRole
-from pyswarm.proto.v1 import audit_pb2, control_pb2, logs_pb2, overview_pb2, usage_pb2
+from pyswarm.proto.v1 import audit_pb2, control_pb2, logs_pb2, node_storage_pb2, overview_pb2, usage_pb2
 
 AUDIT_SECONDS: Final = 7 * 86400.0
 _UNCHANGED_SECONDS: Final = 30.0
@@ -86,8 +90,7 @@ def follow(query: records.Query[Any], client: ControlClient, mirror: Mirror) -> 
         case records.ImagesQuery():
             return _periodically(_LIST_SECONDS, partial(list_cluster_images, client.channel))
         case records.NodeVolumesQuery():
-            seconds = _SIZES_SECONDS if query.with_sizes else _NODES_SECONDS
-            return _periodically(seconds, partial(_node_volumes, client, mirror, query))
+            return _node_volumes(client, mirror, query)
         case records.LastOutputQuery():
             return _periodically(_NODES_SECONDS, partial(_last_output, client, query.task_id))
         case records.HistoryQuery():
@@ -138,16 +141,47 @@ async def _last_output(client: ControlClient, task_id: str) -> str:
     return "\n".join(lines)
 
 
-async def _node_volumes(client: ControlClient, mirror: Mirror, query: records.NodeVolumesQuery) -> records.NodeVolumes:
-    nodes = mirror.state.nodes
-    native_ids = [id for id, node in nodes.items() if not node.description.runtime]
-    reports, errors = await query_nodes(client.channel, native_ids, volume_sizes=query.with_sizes)
+async def _node_volumes(
+    client: ControlClient, mirror: Mirror, query: records.NodeVolumesQuery
+) -> AsyncIterator[records.NodeVolumes]:
+    """Ask all nodes at intervals, and in between those that have joined, gone down, come back or failed to answer."""
+    interval_seconds = _SIZES_SECONDS if query.with_sizes else _NODES_SECONDS
+    reports: dict[str, node_storage_pb2.NodeStorageReport] = {}
+    errors: dict[str, SwarmError] = {}
+    asked_in: dict[str, tuple[NodeState, float]] = {}
+    all_due_at = failed_due_at = 0.0
+    while True:
+        changes, nodes, now = mirror.committed.count, mirror.state.nodes, SYSTEM_CLOCK.monotonic()
+        states = {id: (node.status.state, node.status.changed_at) for id, node in nodes.items()}
+        due = {id for id in nodes if now >= all_due_at or states[id] != asked_in.get(id)}
+        due |= errors.keys() & nodes.keys() if now >= failed_due_at else set()
+
+        if due or states != asked_in or now >= all_due_at:
+            native_ids = [id for id, node in nodes.items() if id in due and not node.description.runtime]
+            new_reports, new_errors = await query_nodes(client.channel, native_ids, volume_sizes=query.with_sizes)
+            kept = nodes.keys() - due
+            reports = {id: reports[id] for id in kept & reports.keys()} | dict(new_reports)
+            errors = {id: errors[id] for id in kept & errors.keys()} | dict(new_errors)
+            asked_in, failed_due_at = states, SYSTEM_CLOCK.monotonic() + _NODES_SECONDS
+            if now >= all_due_at:
+                all_due_at = SYSTEM_CLOCK.monotonic() + interval_seconds
+            yield _listed_volumes(nodes, reports, errors)
+
+        await asyncio.sleep(_WHY_SECONDS)
+        await mirror.committed.wait(changes, timeout_seconds=_LIST_SECONDS)
+
+
+def _listed_volumes(
+    nodes: Mapping[str, Node],
+    reports: Mapping[str, node_storage_pb2.NodeStorageReport],
+    errors: Mapping[str, SwarmError],
+) -> records.NodeVolumes:
     failures = [
         (node_name(node), error_text(errors[id]) if id in errors else "it uses Docker Engine. Use `docker` on it.")
         for id, node in nodes.items()
         if id not in reports
     ]
-    rows = node_volume_rows(((nodes[id], report) for id, report in reports.items()), Filters())
+    rows = node_volume_rows(((node, reports[id]) for id, node in nodes.items() if id in reports), Filters())
     return records.NodeVolumes(tuple(rows), tuple(failures))
 
 
@@ -184,9 +218,14 @@ async def _events(
     ):
         if not event.type:
             yield tuple(events)
-        elif _is_about(event, "service", query.service) and _is_about_node(event, query):
+        elif _is_selected(event, query):
             events.appendleft(event)
             yield tuple(events)
+
+
+def _is_selected(event: control_pb2.ClusterEvent, query: records.EventsQuery) -> bool:
+    is_about_subject = _is_about(event, "service", query.service) and _is_about_node(event, query)
+    return is_about_subject and event_matches(query.text, event, SYSTEM_CLOCK.now())
 
 
 def _is_about_node(event: control_pb2.ClusterEvent, query: records.EventsQuery) -> bool:
@@ -198,12 +237,24 @@ def _is_about(event: control_pb2.ClusterEvent, kind: str, name: str) -> bool:
 
 
 async def _audit(client: ControlClient, query: records.AuditQuery) -> AsyncIterator[records.AuditLog]:
+    """Read what is stored before the first result, so that an empty one means that nothing matches. Then follow."""
     newest: deque[Record] = deque(maxlen=records.LIST_ENTRIES_MAX)
     warnings: deque[str] = deque(maxlen=_AUDIT_WARNINGS_MAX)
-    audit_filter = audit_pb2.AuditFilter(since=SYSTEM_CLOCK.now() - AUDIT_SECONDS, user=query.user)
-    async for response in list_audit_records(client.channel, audit_filter, follow=True):
-        parsed = [parse_line(line) for line in response.records[-records.LIST_ENTRIES_MAX :]]
-        newest.extendleft(record for record in parsed if record is not None)
+    audit_filter = audit_pb2.AuditFilter(since=0.0 if query.is_search else SYSTEM_CLOCK.now() - AUDIT_SECONDS)
+
+    def add(response: audit_pb2.ListAuditRecordsResponse) -> None:
+        lines = response.records if query.is_search else response.records[-records.LIST_ENTRIES_MAX :]
+        parsed, now = [parse_line(line) for line in lines], SYSTEM_CLOCK.now()
+        newest.extendleft(record for record in parsed if record and audit.is_selected(record, query, now))
         damaged = ["a damaged record is not shown; `pyswarm audit` prints it"] if None in parsed else []
         warnings.extend([warning for warning in (*response.warnings, *damaged) if warning not in warnings])
+
+    cursor: Mapping[str, int] = {}
+    async for response in list_audit_records(client.channel, audit_filter):
+        add(response)
+        cursor = response.cursor
+    yield records.AuditLog(tuple(newest), tuple(warnings))
+
+    async for response in list_audit_records(client.channel, audit_filter, follow=True, cursor=cursor):
+        add(response)
         yield records.AuditLog(tuple(newest), tuple(warnings))

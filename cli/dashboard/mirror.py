@@ -16,12 +16,13 @@ from pyswarm.cli.dashboard.records import Viewer
 from pyswarm.common.backoff import Backoff
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.log import get_logger
-from pyswarm.proto.errors import FailedPrecondition, Locked, NotLeader, PermissionDenied, SwarmError
+from pyswarm.proto.errors import FailedPrecondition, Locked, NotLeader, PermissionDenied, Reason, SwarmError
 
 POLL_SECONDS: Final = 2.0
 RETRY_SECONDS: Final = 1.0
 REFUSED_RETRY_SECONDS: Final = 60.0
-"""Retry slowly: the audit log records every refused call."""
+DENIALS_MAX: Final = 3
+"""The audit log records each denied call, so after this many only the user's reload of a page repeats it."""
 IDENTIFY_SECONDS: Final = 10.0
 """How often the viewer's role and the cluster's warnings are read."""
 RECOUNT_SECONDS: Final = 30.0
@@ -49,9 +50,9 @@ def is_refusal(error: SwarmError) -> bool:
     return isinstance(error, PermissionDenied | FailedPrecondition) and not isinstance(error, NotLeader | Locked)
 
 
-def _retry_seconds(error: SwarmError, earlier_refusals: int) -> float:
-    """Return the retry delay. The first refusal is retried soon, because the user's role may just have changed."""
-    return Backoff(RETRY_SECONDS, REFUSED_RETRY_SECONDS).delay_seconds(earlier_refusals if is_refusal(error) else 0, 1)
+def is_denial(error: SwarmError) -> bool:
+    """Whether the managers have refused the user, rather than a method that their next version will know."""
+    return isinstance(error, PermissionDenied) and error.reason is not Reason.UNKNOWN_METHOD
 
 
 class Mirror:
@@ -73,6 +74,7 @@ class Mirror:
         self._identify = identify
         self._on_change = on_change
         self._events = ChangeSignal()
+        self._retries = ChangeSignal()
         self._identified_at = self._counted_at = float("-inf")
 
     async def run(self) -> None:
@@ -87,13 +89,17 @@ class Mirror:
                 try:
                     await self.refresh()
                 except SwarmError as error:
-                    self.outage = error_text(error)
+                    self.outage = error_text(error) + (" Then reload this page." if is_denial(error) else "")
                     self._on_change()
-                    await asyncio.sleep(_retry_seconds(error, refusals))
+                    await self._wait_to_retry(error, refusals)
                     refusals += is_refusal(error)
                 else:
                     refusals = 0
                     await asyncio.sleep(pause_after(SYSTEM_CLOCK.monotonic() - started))
+
+    def retry(self) -> None:
+        """Repeat the calls that the managers have denied."""
+        self._retries.notify()
 
     async def refresh(self) -> None:
         """Read what has changed. Raises SwarmError."""
@@ -112,6 +118,8 @@ class Mirror:
         previous = (self.state, self.viewer, self.warnings, self.outage)
         self.state, self.viewer, self.warnings, self.outage = state, viewer, warnings, ""
         self.read_at = SYSTEM_CLOCK.now()
+        if previous[-1]:
+            self.retry()  # the watch may have been denied too
         if previous != (self.state, self.viewer, self.warnings, self.outage):
             self.committed.notify()
             self._on_change()
@@ -119,16 +127,27 @@ class Mirror:
     async def _watch(self) -> None:
         refusals = 0
         while True:
-            seconds = RETRY_SECONDS
+            failure: SwarmError | None = None
             try:
                 async for _ in self._client.watch(kinds=("node", "service", "task")):
                     refusals = 0
                     self._events.notify()
             except SwarmError as error:
                 log.debug("the watch ended; reconnecting", error=error.message)
-                seconds = _retry_seconds(error, refusals)
-                refusals += is_refusal(error)
+                failure = error
             # The managers end a user's streams when the role or scope changes.
             self._identified_at = float("-inf")
             self._events.notify()
-            await asyncio.sleep(seconds)
+            if failure is None:
+                await asyncio.sleep(RETRY_SECONDS)
+            else:
+                await self._wait_to_retry(failure, refusals)
+                refusals += is_refusal(failure)
+
+    async def _wait_to_retry(self, error: SwarmError, earlier_refusals: int) -> None:
+        """The first refusals are retried soon, because the user's role may just have changed."""
+        if is_denial(error) and earlier_refusals + 1 >= DENIALS_MAX:
+            await self._retries.wait(self._retries.count, timeout_seconds=None)
+            return
+        backoff = Backoff(RETRY_SECONDS, REFUSED_RETRY_SECONDS)
+        await asyncio.sleep(backoff.delay_seconds(earlier_refusals if is_refusal(error) else 0, 1))

@@ -137,6 +137,7 @@ class EventsQuery(Query[tuple[control_pb2.ClusterEvent, ...]], frozen=True):
     node: str = ""
     node_id: str = ""
     """Selects the events of the node itself, whose name may change or repeat."""
+    text: str = ""
 
 
 class AuditLog(Struct, frozen=True):
@@ -147,9 +148,14 @@ class AuditLog(Struct, frozen=True):
 
 
 class AuditQuery(Query[AuditLog], frozen=True):
-    """The audit records of the last seven days. Needs an admin."""
+    """The newest matching records: of the last seven days, or of the whole log in a search. Needs an admin."""
 
-    user: str = ""
+    text: str = ""
+    only_refused: bool = False
+
+    @property
+    def is_search(self) -> bool:
+        return bool(self.text) or self.only_refused
 
 
 class AlertsQuery(Query[alerts_pb2.ListAlertsResponse], frozen=True):

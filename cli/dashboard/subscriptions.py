@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Hashable, Iterable
 from typing import Any, Final
 
-from pyswarm.cli.dashboard.mirror import REFUSED_RETRY_SECONDS, error_text, is_refusal
+from pyswarm.cli.dashboard.mirror import REFUSED_RETRY_SECONDS, error_text, is_denial, is_refusal
 from pyswarm.cli.dashboard.records import Query, Result
 from pyswarm.proto.errors import SwarmError, Unavailable
 
@@ -37,6 +37,19 @@ class Subscriptions:
         for query in needed - self._tasks.keys():
             self._tasks[query] = self._group.create_task(self._keep_up_to_date(query))
 
+    def restart(self) -> None:
+        """Forget all results and fetch them again: they were read with other rights than the user has now."""
+        self.results.clear()
+        for query, task in self._tasks.items():
+            task.cancel()
+            self._tasks[query] = self._group.create_task(self._keep_up_to_date(query))
+
+    def retry(self) -> None:
+        """Repeat the queries that the managers have denied."""
+        for query, task in self._tasks.items():
+            if task.done():
+                self._tasks[query] = self._group.create_task(self._keep_up_to_date(query))
+
     async def _keep_up_to_date(self, query: Query[Any]) -> None:
         while True:
             seconds = RETRY_SECONDS
@@ -46,6 +59,8 @@ class Subscriptions:
             except SwarmError as error:
                 last = self.results.get(query) if isinstance(error, Unavailable) else None
                 self._publish(query, Result(last.value if last else None, error_text(error)))
+                if is_denial(error):
+                    return  # the audit log would record each further attempt
                 if is_refusal(error):
                     seconds = REFUSED_RETRY_SECONDS
             await asyncio.sleep(seconds)

@@ -42,6 +42,7 @@ class Tab:
 
     async def run(self) -> None:
         """Serve until the socket is closed and all actions that the user has confirmed are complete."""
+        self._backend.retry()
         async with asyncio.TaskGroup() as actions:
             await self._serve(actions)
 

@@ -6,7 +6,7 @@ import htpy as h
 
 from pyswarm.cli.dashboard.pages import components as ui
 from pyswarm.cli.dashboard.pages.components import Column, Content
-from pyswarm.cli.dashboard.pages.figures import clock_time
+from pyswarm.cli.dashboard.pages.figures import clock_text, clock_time
 from pyswarm.cli.dashboard.pages.status import Status, Tone
 from pyswarm.cli.dashboard.pages.urls import Request
 from pyswarm.cli.dashboard.records import LIST_ENTRIES_MAX, AuditLog, AuditQuery, ClusterView, Query
@@ -25,8 +25,8 @@ _COLUMNS: Final = (
 _OTHER_OBJECTS_SHOWN: Final = 3
 
 
-def needs(view: ClusterView, _request: Request) -> list[Query[Any]]:
-    return [AuditQuery()] if _may_read(view) else []
+def needs(view: ClusterView, request: Request) -> list[Query[Any]]:
+    return [_query(request)] if _may_read(view) else []
 
 
 def content(view: ClusterView, request: Request) -> Content:
@@ -35,13 +35,29 @@ def content(view: ClusterView, request: Request) -> Content:
         refusal = ui.card(None, ui.empty("Only admins can read the audit log", role))
         return Content("Audit log", {"heading": ui.heading("Audit log"), "list": refusal})
     tools = [ui.choices(request, {"": "All", REFUSED: "Refused"}), ui.text_filter(request, "Filter records")]
-    body = ui.loaded(view.result(AuditQuery()), "the audit log", lambda log: _records(log, request, view.now))
-    note = f"At most {LIST_ENTRIES_MAX:,} records of the last seven days. `{view.command} audit` shows older ones."
+    body = ui.loaded(view.result(_query(request)), "the audit log", lambda log: _records(log, request, view.now))
+    scope = "matches in the whole log" if _query(request).is_search else "records of the last seven days"
+    note = f"At most the newest {LIST_ENTRIES_MAX:,} {scope}. `{view.command} audit` prints all records."
     sections = {
         "heading": ui.heading("Audit log", tools=tools),
         "list": [ui.card(None, body), h.p(".footnote")[ui.with_code(note)]],
     }
     return Content("Audit log", sections)
+
+
+def is_selected(record: Record, query: AuditQuery, now: float) -> bool:
+    """The text is looked for in all that the record's row shows, and in the objects that the row leaves out."""
+    if query.only_refused and record.result != REFUSED:
+        return False
+    if not query.text:
+        return True
+    cells = (clock_text(record.time.timestamp(), now), _user(record), record.source, record.action, record.object)
+    others = (f"{operation.action} {operation.object}" for operation in record.also)
+    return ui.matches(query.text, *cells, record.result, _details(record), *others)
+
+
+def _query(request: Request) -> AuditQuery:
+    return AuditQuery(request.query.strip(), only_refused=request.show == REFUSED)
 
 
 def _may_read(view: ClusterView) -> bool:
@@ -50,34 +66,33 @@ def _may_read(view: ClusterView) -> bool:
 
 def _records(log: AuditLog, request: Request, now: float) -> h.Node:
     warnings = [ui.failure("Records may be missing.", warning) for warning in log.warnings]
-    records = [record for record in log.records if _is_selected(record, request)]
-    if not records:
+    if not log.records:
         empty_state = ui.empty("No records", "Changes and refused requests appear here as they happen.")
-        return [warnings, ui.no_matches(request, "records") if log.records else empty_state]
-    rows = [_row(record, now) for record in ui.page_of(records, request)]
-    return [warnings, ui.table(_COLUMNS, rows, "log"), ui.pager(request, len(records))]
-
-
-def _is_selected(record: Record, request: Request) -> bool:
-    if request.show == REFUSED and record.result != REFUSED:
-        return False
-    others = (operation.object for operation in record.also)
-    return ui.matches(request.query, record.user, record.source, record.action, record.object, record.reason, *others)
+        return [warnings, ui.no_matches(request, "records") if _query(request).is_search else empty_state]
+    rows = [_row(record, now) for record in ui.page_of(log.records, request)]
+    return [warnings, ui.table(_COLUMNS, rows, "log"), ui.pager(request, len(log.records))]
 
 
 def _row(record: Record, now: float) -> h.Node:
     tone: Tone = "done" if record.result == OK else "bad" if record.result == REFUSED else "warn"
+    cells: list[h.Node] = [
+        clock_time(record.time.timestamp(), now),
+        [_user(record), " ", h.span(".muted")[record.source]],
+        record.action,
+        record.object,
+        ui.badge(Status(tone, "OK" if record.result == OK else record.result.capitalize())),
+        _details(record),
+    ]
+    return ui.table_row(_COLUMNS, f"{record.manager}:{record.index}:{record.number}", cells)
+
+
+def _user(record: Record) -> str:
+    return record.user or "anonymous"
+
+
+def _details(record: Record) -> str:
     others = [f"{op.action} {op.object}" for op in record.also[:_OTHER_OBJECTS_SHOWN]]
     if hidden := len(record.also) - len(others) + record.omitted:
         others.append(f"and {hidden:,} more")
     repeats = plural(record.count, "more time") if record.count else ""
-    details = [record.reason, ", ".join(record.fields), ", ".join(others), repeats]
-    cells: list[h.Node] = [
-        clock_time(record.time.timestamp(), now),
-        [record.user or "anonymous", " ", h.span(".muted")[record.source]],
-        record.action,
-        record.object,
-        ui.badge(Status(tone, "OK" if record.result == OK else record.result.capitalize())),
-        " · ".join(filter(None, details)),
-    ]
-    return ui.table_row(_COLUMNS, f"{record.manager}:{record.index}:{record.number}", cells)
+    return " · ".join(filter(None, (record.reason, ", ".join(record.fields), ", ".join(others), repeats)))

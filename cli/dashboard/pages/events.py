@@ -7,7 +7,7 @@ import htpy as h
 
 from pyswarm.cli.dashboard.pages import components as ui
 from pyswarm.cli.dashboard.pages.components import Column, Content
-from pyswarm.cli.dashboard.pages.figures import clock_time
+from pyswarm.cli.dashboard.pages.figures import clock_text, clock_time
 from pyswarm.cli.dashboard.pages.status import Status, Tone
 from pyswarm.cli.dashboard.pages.urls import Request, node_url, service_url, task_url
 from pyswarm.cli.dashboard.records import LIST_ENTRIES_MAX, ClusterView, EventsQuery, Query
@@ -47,13 +47,12 @@ def content(view: ClusterView, request: Request) -> Content:
 def event_list(view: ClusterView, request: Request, query: EventsQuery) -> h.Node:
     def render(events: Sequence[ClusterEvent]) -> h.Node:
         events = [event for event in events if _is_listed(event, request)]
+        if not events and query.text:
+            return ui.no_matches(request, "events")
         if not events:
             return ui.empty("No recent events", "New events appear here as they happen.")
-        selected = [event for event in events if not request.query or ui.matches(request.query, *_texts(event))]
-        if not selected:
-            return ui.no_matches(request, "events")
-        rows = [_row(view, event) for event in ui.page_of(selected, request)]
-        return [ui.table(_COLUMNS, rows, "log"), ui.pager(request, len(selected))]
+        rows = [_row(view, event) for event in ui.page_of(events, request)]
+        return [ui.table(_COLUMNS, rows, "log"), ui.pager(request, len(events))]
 
     result = view.result(query)
     is_truncated = len(result.value or ()) >= LIST_ENTRIES_MAX
@@ -67,6 +66,15 @@ def event_list(view: ClusterView, request: Request, query: EventsQuery) -> h.Nod
     ]
 
 
+def event_matches(text: str, event: ClusterEvent, now: float) -> bool:
+    """The text is looked for in all that the event's row shows, and in its other attributes."""
+    if not text:
+        return True
+    status, headline_key = _headline(event)
+    shown = (clock_text(event.at, now), event.type, event.id, status.label, _details(event, headline_key))
+    return ui.matches(text, *shown, *event.attributes.values())
+
+
 def _is_listed(event: ClusterEvent, request: Request) -> bool:
     """The tabs of a service or a node hide nothing, and neither does a search."""
     if request.page != "events":
@@ -77,11 +85,7 @@ def _is_listed(event: ClusterEvent, request: Request) -> bool:
 
 
 def _query(request: Request) -> EventsQuery:
-    return EventsQuery(kind=request.show if request.show in _KINDS else "")
-
-
-def _texts(event: ClusterEvent) -> list[str]:
-    return [event.type, _headline(event)[0].label, *event.attributes.values()]
+    return EventsQuery(kind=request.show if request.show in _KINDS else "", text=request.query.strip())
 
 
 def _row(view: ClusterView, event: ClusterEvent) -> h.Node:

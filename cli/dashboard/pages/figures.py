@@ -40,7 +40,11 @@ def age(timestamp: float, now: float) -> str:
 
 
 def clock_time(timestamp: float, now: float) -> h.Node:
+    moment = datetime.fromtimestamp(timestamp, UTC).astimezone()
+    return h.time(title=f"{moment:%Y-%m-%d %H:%M:%S %Z}")[clock_text(timestamp, now)]
+
+
+def clock_text(timestamp: float, now: float) -> str:
     """Return the local time, with the date unless it is today's."""
     moment, today = (datetime.fromtimestamp(t, UTC).astimezone() for t in (timestamp, now))
-    text = f"{moment:%H:%M:%S}" if moment.date() == today.date() else f"{moment:%b %d %H:%M:%S}"
-    return h.time(title=f"{moment:%Y-%m-%d %H:%M:%S %Z}")[text]
+    return f"{moment:%H:%M:%S}" if moment.date() == today.date() else f"{moment:%b %d %H:%M:%S}"

@@ -59,11 +59,11 @@ def content(view: ClusterView, request: Request) -> Content:
     return Content("Nodes", sections)
 
 
-def node_matches(query: str, node: Node) -> bool:
+def node_matches(query: str, node: Node, *other_texts: str) -> bool:
     if not query or (len(query) >= 4 and node.id.startswith(query)):
         return True
     labels = (f"{key}={value}" for key, value in node.spec.labels.items())
-    return ui.matches(query, node.spec.name, node.description.hostname, node.status.addr, *labels)
+    return ui.matches(query, node.spec.name, node.description.hostname, node.status.addr, *labels, *other_texts)
 
 
 def raft_card(view: ClusterView) -> h.Node:
@@ -99,7 +99,10 @@ def _is_selected(view: ClusterView, node: Node, request: Request) -> bool:
     if request.show == "problems" and not node_status(node, view.tasks_of_node(node.id)).is_problem:
         return False
     role = {"managers": Role.MANAGER, "workers": Role.WORKER}.get(request.show, node.role)
-    return node.role is role and node_matches(request.query, node)
+    if node.role is not role or not request.query:
+        return node.role is role
+    status = node_status(node, view.tasks_of_node(node.id))
+    return node_matches(request.query, node, status.label, status.detail, node_role(node))
 
 
 def _row(view: ClusterView, node: Node, usage: Usage) -> h.Node:

@@ -91,13 +91,19 @@ def _routes(view: ClusterView, request: Request, overview: RouteOverview) -> h.N
     reports = [
         report
         for report in routes_of_stack(view, overview, request.stack)
-        if ui.matches(request.query, route_url(report.route), report.service_name)
+        if ui.matches(request.query, *_texts(report, view.now))
         and (request.show != "problems" or _backend_problem(report) or route_status(report, view.now).is_problem)
     ]
     if not reports:
         return ui.no_matches(request, "routes")
     rows = [_row(view, report) for report in ui.page_of(reports, request)]
     return [ui.table(_COLUMNS, rows), ui.pager(request, len(reports))]
+
+
+def _texts(report: RouteReport, now: float) -> list[str]:
+    status, problem = route_status(report, now), _backend_problem(report)
+    texts = [route_url(report.route), report.service_name, status.label, status.detail, certificate_source(report)]
+    return [*texts, f"Not serving {problem}" if problem else "", *format_options(report.route.options)]
 
 
 def _backend_problem(report: RouteReport) -> str:

@@ -15,9 +15,10 @@ from pyswarm.cli.dashboard.pages.urls import Request, service_url
 from pyswarm.cli.dashboard.pages.usage import latest, usage_cells, usage_failure
 from pyswarm.cli.dashboard.records import ClusterView, Query, Usage, UsageQuery
 from pyswarm.cli.records import ServiceRow
-from pyswarm.cli.view.services.service_rows import job_total
+from pyswarm.cli.view.services.service_rows import job_total, ports_of
 from pyswarm.common.values.human import plural
 from pyswarm.common.values.image_reference import without_digest
+from pyswarm.common.values.routes import format_address
 from pyswarm.proto.model.objects import Service
 
 _USAGE: Final = UsageQuery(with_services=True)
@@ -48,7 +49,7 @@ def content(view: ClusterView, request: Request) -> Content:
     tools = [
         ui.choices(request, {"": "All", "problems": "Problems"}),
         ui.stack_filter(view, request),
-        ui.text_filter(request, "Filter by name or image"),
+        ui.text_filter(request, "Filter services"),
     ]
     sections = {
         "heading": ui.heading("Services", h.span(".count")[f"{len(rows):,}"], tools=tools),
@@ -62,10 +63,10 @@ def no_services(view: ClusterView) -> h.Node:
     return ui.empty("No services yet", ["Deploy a stack: ", h.code[f"{view.command} stack deploy -c stack.yaml NAME"]])
 
 
-def service_matches(query: str, service: Service) -> bool:
+def service_matches(query: str, service: Service, *other_texts: str) -> bool:
     labels = (f"{key}={value}" for key, value in service.spec.labels.items() if "=" in query)
     is_id = len(query) >= 4 and service.id.startswith(query)
-    return is_id or ui.matches(query, service.spec.name, service.stack, image_name(service), *labels)
+    return is_id or ui.matches(query, service.spec.name, service.stack, image_name(service), *labels, *other_texts)
 
 
 def image_name(service: Service) -> str:
@@ -99,9 +100,16 @@ def _selected_rows(view: ClusterView, request: Request) -> list[ServiceRow]:
 
 
 def _is_selected(view: ClusterView, row: ServiceRow, request: Request) -> bool:
-    if request.show == "problems" and not service_status(row, view.tasks_of_service(row.service.id)).is_problem:
+    if request.stack not in ("", row.service.stack):
         return False
-    return request.stack in ("", row.service.stack) and service_matches(request.query, row.service)
+    if not request.query and request.show != "problems":
+        return True
+    status = service_status(row, view.tasks_of_service(row.service.id))
+    if request.show == "problems" and not status.is_problem:
+        return False
+    routes = row.service.spec.endpoint_spec.routes
+    ports = [*(str(port.published_port) for port in ports_of(row.service)), *map(format_address, routes)]
+    return service_matches(request.query, row.service, status.label, status.detail, *ports)
 
 
 def _grouped_rows(view: ClusterView, rows: Sequence[ServiceRow], usage: Usage) -> Iterator[h.Node]:

@@ -18,8 +18,8 @@ from pyswarm.cli.records import TaskList
 from pyswarm.cli.view.logs import task_name
 from pyswarm.common.values.human import plural
 from pyswarm.common.values.image_reference import without_digest
-from pyswarm.proto.model.objects import Task
-from pyswarm.proto.model.states import TaskState
+from pyswarm.proto.model.objects import Node, Task
+from pyswarm.proto.model.states import NodeState, TaskState
 
 _COLUMNS: Final = (
     Column("Task", "name"),
@@ -85,6 +85,13 @@ def shell_refusal(view: ClusterView, task: Task) -> str:
     return "The task's node is down." if status.tone == "bad" else terminal_refusal(view, task.service_id)
 
 
+def _status_since(task: Task, node: Node | None) -> float:
+    """A task's own status stands still while its node is down."""
+    if node is not None and node.status.state is NodeState.DOWN and not task.state.is_terminal:
+        return node.status.changed_at
+    return task.status.timestamp or task.created_at
+
+
 def _usage_query(query: TasksQuery) -> UsageQuery:
     # Do not filter by task id: each new task would change the query, and the numbers would briefly disappear.
     services, nodes = ((id,) if id else () for id in (query.service_id, query.node_id))
@@ -100,7 +107,7 @@ def _row(view: ClusterView, task: Task, page: TaskPage, usage: Usage) -> h.Node:
     cells: list[h.Node] = [
         [h.a(href=task_url(task.id))[display_name(task, tasks)], keys],
         [ui.badge(status), crashes.details(view, status)],
-        age(task.status.timestamp or task.created_at, view.now),
+        age(_status_since(task, view.nodes.get(task.node_id)), view.now),
         h.a(href=node_url(task.node_id))[tasks.hostname(task.node_id)] if task.node_id else None,
         without_digest(tasks.image(task)),
         *(usage_cells(usage.tasks.get(task.id)) if task.state is TaskState.RUNNING else [None, None]),

@@ -137,13 +137,18 @@ def _volumes(view: ClusterView, request: Request, overview: BackupOverview) -> h
     reports = [
         report
         for report in sorted(overview.volumes, key=lambda report: (natural_key(report.volume.name), report.node))
-        if ui.matches(request.query, report.volume.name, report.node, report.volume.policy.target)
+        if ui.matches(request.query, *_volume_texts(report))
         and (request.show != "problems" or _volume_status(report).is_problem)
     ]
     if not reports:
         return ui.no_matches(request, "volumes")
     rows = [_volume_row(view, report) for report in ui.page_of(reports, request)]
     return [ui.table(_VOLUME_COLUMNS, rows), ui.pager(request, len(reports))]
+
+
+def _volume_texts(report: VolumeReport) -> tuple[str, ...]:
+    status = _volume_status(report)
+    return report.volume.name, report.node, report.volume.policy.target, status.label, status.detail
 
 
 def _volume_status(report: VolumeReport) -> Status:

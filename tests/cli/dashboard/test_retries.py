@@ -13,10 +13,10 @@ from lib.scale.sessions import time_passes
 from lib.sim.virtual_time import VirtualLoop
 
 from pyswarm.cli.dashboard.fetchers import follow
-from pyswarm.cli.dashboard.mirror import Mirror
+from pyswarm.cli.dashboard.mirror import DENIALS_MAX, Mirror
 from pyswarm.cli.dashboard.records import HistoryQuery, ImagesQuery, Query, TasksQuery, UsageQuery, Viewer
 from pyswarm.cli.dashboard.subscriptions import Subscriptions
-from pyswarm.proto.errors import NoLeader, NotLeader, PermissionDenied, SwarmError
+from pyswarm.proto.errors import NoLeader, NotLeader, PermissionDenied, Reason, SwarmError
 
 SECONDS = 600
 REFUSAL = partial(PermissionDenied, "it is open to admins")
@@ -78,9 +78,15 @@ def mirror_of(client: Any) -> Mirror:
 
 
 @pytest.mark.parametrize("query", [UsageQuery(), HistoryQuery(), TasksQuery(), ImagesQuery()])
-def test_a_query_that_is_refused_is_repeated_once_a_minute(query: Query[Any]):
+def test_a_query_that_is_denied_is_not_repeated(query: Query[Any]):
     client = FailingClient(REFUSAL)
     assert "open to admins" in subscribe(client, query)
+    assert client.calls.total() == 1
+
+
+def test_a_query_that_older_managers_lack_is_repeated_once_a_minute():
+    client = FailingClient(partial(PermissionDenied, "not served", reason=Reason.UNKNOWN_METHOD))
+    subscribe(client, TasksQuery())
     assert 10 <= client.calls.total() <= 11
 
 
@@ -92,17 +98,28 @@ def test_a_query_is_repeated_soon_during_an_election(error: type[SwarmError]):
 
 
 @pytest.mark.long
-def test_the_mirror_backs_off_after_a_refusal_however_often_the_cluster_changes():
+def test_the_mirror_stops_after_denials_however_often_the_cluster_changes():
     mirror = mirror_of(client := FailingClient(REFUSAL))
     run_for_ten_minutes(mirror.run)
     assert "open to admins" in mirror.outage
-    assert 10 <= client.calls["GetOverview"] <= 16
+    assert client.calls["GetOverview"] == DENIALS_MAX
 
 
-def test_the_watch_of_a_removed_user_backs_off():
+def test_a_removed_users_dashboard_falls_silent_and_a_reload_tries_once_more():
     client = FailingClient(partial(PermissionDenied, "the user was removed"), can_watch=False)
-    run_for_ten_minutes(mirror_of(client).run)
-    assert 10 <= client.calls["Watch"] <= 16
+    mirror = mirror_of(client)
+
+    async def reload_once() -> None:
+        await time_passes(SECONDS / 2)
+        assert client.calls == {"Watch": DENIALS_MAX, "GetOverview": DENIALS_MAX}
+        mirror.retry()
+
+    async def work() -> None:
+        await asyncio.gather(mirror.run(), reload_once())
+
+    run_for_ten_minutes(work)
+    assert client.calls == {"Watch": DENIALS_MAX + 1, "GetOverview": DENIALS_MAX + 1}
+    assert mirror.outage.endswith("Then reload this page.")
 
 
 @pytest.mark.long

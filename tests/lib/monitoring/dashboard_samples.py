@@ -13,7 +13,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.cli.dashboard import records
-from pyswarm.cli.dashboard.pages import Request, needs
+from pyswarm.cli.dashboard.pages import Request, audit, needs
+from pyswarm.cli.dashboard.pages.events import event_matches
 from pyswarm.cli.dashboard.records import ClusterView, Result, TaskCounts, Usage
 from pyswarm.cli.records import NetworkList, ServiceRow, TaskList
 from pyswarm.cli.view.cluster.raft import raft_json
@@ -107,10 +108,13 @@ class SampleCluster(Struct, frozen=True):
             case records.HistoryQuery():
                 return self._history(query)
             case records.EventsQuery():
-                return tuple(event for event in self.events if query.kind in ("", event.type))
+                of_kind = (event for event in self.events if query.kind in ("", event.type))
+                return tuple(event for event in of_kind if event_matches(query.text, event, NOW))
+            case records.AuditQuery():
+                selected = tuple(record for record in self.audit.records if audit.is_selected(record, query, NOW))
+                return replace(self.audit, records=selected)
         return {
             records.AlertsQuery: self.alerts,
-            records.AuditQuery: self.audit,
             records.BackupsQuery: self.backups,
             records.RoutesQuery: self.routes,
             records.WhyQuery: self.explanation,
