@@ -187,6 +187,8 @@ class Baseline(Struct, frozen=True, omit_defaults=True, gc=False):
     services: tuple[FormerService, ...] = ()
     created_networks: tuple[str, ...] = ()
     removed_networks: tuple[NetworkSpec, ...] = ()
+    unverified: tuple[ServiceCheck, ...] = ()
+    """If that release is a rollback which was superseded before its verdict: the checks that it had yet to pass."""
 
 
 class StackLock(Struct, frozen=True, omit_defaults=True, gc=False):

@@ -73,11 +73,10 @@ def undoable_services(snapshot: Snapshot, baseline: Baseline) -> frozenset[str]:
         service = snapshot.service_by_name(former.name)
         if former.spec is None or service is None:
             return True
-        is_rolled_back = service.update_status.state in _ROLLBACK_STATES
         spec = with_counters_of(deployed_spec(snapshot, service), former.spec)
         has_other_payloads = service.previous_spec is not None and not was_only_renewed(service)
         is_changed = spec != former.spec or has_other_payloads or bool(former.deferred_defaults)
-        return former.was_working and (is_changed or is_rolled_back)
+        return former.was_working and (is_changed or is_rolled_back(service))
 
     return frozenset(former.name for former in baseline.services if is_undoable(former))
 
@@ -130,6 +129,10 @@ def without_skipped_steps(
         else replace(spec, depends_on=tuple(each for each in spec.depends_on if each.service not in steps))
         for spec in specs
     ]
+
+
+def is_rolled_back(service: Service) -> bool:
+    return service.update_status.state in _ROLLBACK_STATES
 
 
 def is_running(snapshot: Snapshot, service: Service | None) -> bool:

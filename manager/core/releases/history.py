@@ -67,7 +67,8 @@ def replaced_since(stack: Stack, number: int) -> list[str]:
 def rollback_target(snapshot: Snapshot, stack: Stack) -> int:
     """Return the newest earlier release that has worked and runs something else than the current one, or 0.
 
-    Without one, a release that differs at all will do, and then one that was never seen to work.
+    Without one, a release that differs at all will do, and then one that was never seen to work. One that has
+    ended between two stages will not: its later services have never run, and the steps that they need may not have.
     """
     if not stack.current:
         return 0
@@ -75,7 +76,8 @@ def rollback_target(snapshot: Snapshot, stack: Stack) -> int:
 
     ranks = []
     for status in stack.history:
-        if status.number >= stack.current or not status.stage or status.phase == Phase.UNDONE:
+        was_applied = 0 < status.stage == status.stage_count
+        if status.number >= stack.current or not was_applied or status.phase == Phase.UNDONE:
             continue
         release = require_release(snapshot, stack.id, status.number)
         has_other_payloads = _has_other_payloads(snapshot, stack, status.number)

@@ -285,9 +285,7 @@ class _Advance:
     def _abort(self, *, is_undoing: bool) -> Step:
         failure = _abort_failure(self._rollout)
         if is_undoing:
-            return self._fail(
-                self._status.failure or failure, note=f"Its undo was aborted by {self._rollout.aborted_by}."
-            )
+            return self._fail_undo(failure, note=f"Its undo was aborted by {self._rollout.aborted_by}.")
         if self._rollout.options.policy == ReleasePolicy.FOREGROUND:
             return self._fail(failure)
 
@@ -329,10 +327,9 @@ class _Advance:
         return self._write(stack, f"is being undone: {failure.reason}", changes)
 
     def _continue_undo(self, judgement: Judgement) -> Step:
-        assert self._status.failure is not None
         if (second := judgement.failure) is not None:
             note = f"The previous version was restored, but {second.service} fails in it too ({second.reason})."
-            return self._fail(self._status.failure, note=note)
+            return self._fail_undo(second, note=note)
         if not judgement.is_done:
             return Step(plan=Plan(recheck_at=judgement.recheck_at))
 
@@ -350,6 +347,12 @@ class _Advance:
         return self._write(
             transitions.finish(self._context, self._stack, Phase.UNDONE, note=self._undone_note()), "is undone"
         )
+
+    def _fail_undo(self, cause: ReleaseFailure, *, note: str) -> Step:
+        """The release keeps its own failure. `cause` is that of the release which the undo has returned to."""
+        stack = transitions.fail_superseded_rollback(self._stack, cause)
+        stack = transitions.finish(self._context, stack, Phase.FAILED, note=note)
+        return self._write(stack, f"could not be undone: {cause.reason}")
 
     def _undone_note(self) -> str:
         note = f"All services of stack {self._stack.id} run their previous version. Data that they wrote stays."

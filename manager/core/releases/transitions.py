@@ -17,6 +17,7 @@ from pyswarm.manager.core.operations.services import changed_service
 from pyswarm.manager.core.operations.stack_payloads import PayloadStep, replaced_ids
 from pyswarm.manager.core.operations.stacks import StackChange, StackDecision, StackEdit, plan_edit
 from pyswarm.manager.core.releases.baseline import (
+    is_rolled_back,
     is_running,
     restored_spec,
     with_former_state,
@@ -138,7 +139,8 @@ def next_baseline(stack: Stack, states: dict[str, ServiceState]) -> Baseline:
         is_mid_update = any(f.name in states and states[f.name].has_unfinished_update for f in baseline.services)
         if stack.rollout is not None or is_mid_update:
             return baseline
-    return Baseline(number=stack.current, was_empty=not states)
+    unverified = _rollout(stack).checks if _has_rolled_back(stack) else ()
+    return Baseline(number=stack.current, was_empty=not states, unverified=unverified)
 
 
 def supersede(stack: Stack, number: int, *, by: int, now: float) -> Stack:
@@ -184,6 +186,7 @@ def apply_stage(
         plan, changes = plan_edit(snapshot, edit, new_id=context.new_id, hooks=context.hooks)
     plan = with_service_logins(snapshot, plan, names, rollout.logins, now=context.now)
 
+    stack = _with_failure_of_rollback(snapshot, stack)
     assert stack.baseline is not None
     checks = _checks_of_stage(context, rollout, release, changes, is_last=is_last)
     stack = replace(
@@ -248,6 +251,7 @@ def begin_undo(
         if change.kind == "service" and change.action != "removed" and change.name not in was_broken
         if change.action != "unchanged" or not states[change.name].is_settled
     ]
+    checks += _unverified_checks(snapshot, stack.baseline)
     rollout = replace(
         rollout,
         aborted_by="",
@@ -290,6 +294,31 @@ def finish(context: Context, stack: Stack, phase: Phase, **fields: object) -> St
     return with_status(
         stack, number, phase=phase.value, finished_at=context.now, completed_services=completed, **fields
     )
+
+
+def fail_superseded_rollback(stack: Stack, failure: ReleaseFailure) -> Stack:
+    """Give its verdict to the rollback that an undo would return to, if it has none yet."""
+    baseline = stack.baseline
+    if baseline is None or not baseline.unverified or status_of(stack, baseline.number).phase != Phase.SUPERSEDED:
+        return stack
+    return with_status(stack, baseline.number, phase=Phase.FAILED.value, failure=failure)
+
+
+def _with_failure_of_rollback(snapshot: Snapshot, stack: Stack) -> Stack:
+    """Note that the managers have taken back a part of a superseded rollback, before a stage overwrites the sign."""
+    assert stack.baseline is not None
+    for check in _unverified_checks(snapshot, stack.baseline):
+        service = snapshot.service(check.service_id)
+        if service is not None and is_rolled_back(service) and service.update_status != check.update_status:
+            reason = "the update failed and was rolled back"
+            return fail_superseded_rollback(stack, ReleaseFailure(check.name, reason, since=check.since))
+    return stack
+
+
+def _unverified_checks(snapshot: Snapshot, baseline: Baseline) -> list[ServiceCheck]:
+    """Return the checks of the services that are still as a superseded rollback has left them."""
+    written = {former.name for former in baseline.services}
+    return [c for c in baseline.unverified if c.name not in written and snapshot.service(c.service_id) is not None]
 
 
 def _rollout(stack: Stack) -> Rollout:

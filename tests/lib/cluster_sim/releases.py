@@ -122,8 +122,13 @@ class ReleaseSimulation(Simulation):
         await self._request(f"up {versions}", decide)
 
     async def _roll_back(self) -> None:
-        new_id, clock = self.entropy.new_id, self.clock
-        await self._request("rollback", lambda view: rollback_stack(view, "shop", new_id=new_id, now=clock.now())[0])
+        """Half of the rollbacks name a release, which may never have worked."""
+        to = self.rng.choice([0, self.rng.randint(1, self._version)])
+
+        def decide(snapshot: Snapshot) -> Plan:
+            return rollback_stack(snapshot, "shop", to=to, new_id=self.entropy.new_id, now=self.clock.now())[0]
+
+        await self._request(f"rollback to {to}", decide)
 
     async def _abort(self) -> None:
         self._was_aborted = True

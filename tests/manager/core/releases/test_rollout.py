@@ -417,3 +417,27 @@ def test_a_change_by_hand_does_not_make_a_superseded_release_the_one_to_return_t
     status = world.up(project(db=1, migrate=1, web="bad"), reverts_hand_changes=True)
     assert (status.phase, status.reverted[0].name) == ("undone", "shop_web")
     assert world.images() == ["db:1", "migrate:1", "web:1"]
+
+
+@pytest.mark.parametrize("seconds", [1, 4, 8])
+@pytest.mark.parametrize("is_changed", [False, True])
+def test_a_superseded_rollback_to_a_version_that_no_longer_works_counts_as_failed(world, is_changed, seconds):
+    world.up(project(db=1, migrate=1, web=2, worker=2))
+    world.up(project(db=1, migrate=1, web=2, worker=3))
+    world.crash_after["worker:2"] = 3.0
+    world.apply(rollback_stack(world.snapshot, "shop", new_id=world.new_id, now=world.clock.now())[0].changes)
+    world.lead_for(seconds)
+    assert world.stack.is_releasing
+
+    world.up(project(db=1, migrate=1, web="bad", worker=4) if is_changed else project(db="bad"))
+    world.settle()
+    rollback = world.stack.status_of(world.stack.current)
+    assert (rollback.action, rollback.phase, rollback.failure.service) == ("rollback to 2", "failed", "shop_worker")
+
+
+def test_a_rollback_does_not_choose_a_release_of_which_only_some_stages_were_applied(world):
+    world.submit(project(db=2, migrate=2, web=2))
+    world.lead_for(1)
+    assert world.roll_back().action == "rollback to 1"
+    with pytest.raises(FailedPrecondition, match="nothing to roll back to"):
+        world.roll_back()
