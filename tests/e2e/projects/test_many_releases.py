@@ -2,8 +2,11 @@
 
 import json
 import sys
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
+from lib.labs.cluster import Cluster
 from lib.projects.project_lab import BUSYBOX, project_lab
 
 pytestmark = [pytest.mark.thorough, pytest.mark.timeout(1200)]
@@ -54,3 +57,25 @@ def test_all_releases_of_many_stacks_succeed_while_the_api_answers() -> None:
     result = json.loads(done.stdout)
     print(f"listing the nodes took {result['median']:.3f} s in the median, and {result['worst']:.3f} s at worst")
     assert result["phases"] == [["succeeded", "succeeded"]] * STACKS
+
+
+def test_deploys_of_one_local_image_under_several_names_all_succeed_at_once(cluster: Cluster) -> None:
+    host, names = cluster.lab.host("m1"), [f"twin{number}" for number in range(6)]
+    folder = Path(cluster.lab.directory, "twins")
+    folder.mkdir()
+    (folder / "Dockerfile").write_text(f"FROM {BUSYBOX}\nVOLUME /data\nRUN echo twin > /name\n")
+    host.run("pyswarm", "build", *(f"--tag={name}:1" for name in names), str(folder))
+    for name in names:
+        web = {"image": f"{name}:1", "command": ["sleep", "3600"], "stop_grace_period": "0s"}
+        web["deploy"] = {"update_config": {"monitor": "1s"}}
+        (folder / f"{name}.yaml").write_text(json.dumps({"name": name, "services": {"web": web}}))
+
+    def up(name: str) -> None:
+        host.run("pyswarm", "up", "-f", str(folder / f"{name}.yaml"), timeout_seconds=180)
+
+    try:
+        with ThreadPoolExecutor(len(names)) as pool:
+            list(pool.map(up, names))
+        assert [len(cluster.running(f"{name}_web")) for name in names] == [1] * len(names)
+    finally:
+        host.run("pyswarm", "stack", "rm", *names, check=False)

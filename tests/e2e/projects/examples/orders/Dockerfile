@@ -1,0 +1,3 @@
+FROM registry:5000/django:stable
+WORKDIR /app
+COPY . .

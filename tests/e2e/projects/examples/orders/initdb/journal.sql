@@ -1,0 +1,1 @@
+CREATE TABLE journal (id serial PRIMARY KEY, entry text NOT NULL);

@@ -1,0 +1,14 @@
+from django.db import migrations, models
+
+
+class Migration(migrations.Migration):
+    operations = (
+        migrations.CreateModel(
+            "Order",
+            [
+                ("id", models.AutoField(primary_key=True)),
+                ("text", models.TextField()),
+                ("shipped_by", models.TextField(default="")),
+            ],
+        ),
+    )
