@@ -30,7 +30,7 @@ VERBS_THAT_LOOK = {
     "Wait",
     "Diff",
 }
-WRITE_DESPITE_THEIR_VERB = {"BackupVolume", "ReportPool", "ReportVolumeJob"}
+WRITE_DESPITE_THEIR_VERB = {"BackupStack", "BackupVolume", "ReportPool", "ReportVolumeJob"}
 RULES = rules()
 
 

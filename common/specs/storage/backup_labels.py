@@ -48,11 +48,21 @@ def policy_of(mount: Mount) -> BackupPolicy:
 def gets_default_backups(spec: ServiceSpec, mount: Mount) -> bool:
     """Whether the first target covers the volume of a service's mount, unless that has a policy of its own."""
     labels: Mapping[str, str] = mount.volume.labels if mount.volume else {}
-    can_be_backed_up = is_cluster_mount(mount) or _is_lasting_directory(mount)
-    if not can_be_backed_up or TARGET_LABEL in labels or spec.task_template.one_off is not None:
+    if not can_be_backed_up(mount) or TARGET_LABEL in labels or spec.task_template.one_off is not None:
         return False
 
-    return labels.get(DEFAULT_LABEL, spec.labels.get(DEFAULT_LABEL, ON)) == ON
+    return not is_opted_out(spec, mount)
+
+
+def can_be_backed_up(mount: Mount) -> bool:
+    return is_cluster_mount(mount) or _is_lasting_directory(mount)
+
+
+def is_opted_out(spec: ServiceSpec, mount: Mount) -> bool:
+    labels: Mapping[str, str] = mount.volume.labels if mount.volume else {}
+    if TARGET_LABEL in labels:
+        return not labels[TARGET_LABEL]
+    return labels.get(DEFAULT_LABEL, spec.labels.get(DEFAULT_LABEL, ON)) != ON
 
 
 def without_default_backups(spec: ServiceSpec) -> ServiceSpec:

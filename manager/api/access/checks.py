@@ -80,6 +80,12 @@ def check_may_write_volume(rights: Rights, snapshot: Snapshot, name: str) -> Non
         raise_refusals([Refusal("volume", name, "", reason, "Ask an admin to deploy this folder.")])
 
 
+def check_may_back_up(rights: Rights, snapshot: Snapshot, name: str) -> None:
+    """Raise PermissionDenied before the volume is looked up, whose errors would tell about other stacks."""
+    if not rights.is_admin:
+        raise_refusals(PlanCheck(rights, snapshot, ()).backup_refusals(name))
+
+
 def check_may_manage_copies(rights: Rights, snapshot: Snapshot, name: str) -> None:
     """Raise PermissionDenied unless the caller may restore and discard this volume's retained copies."""
     if not rights.is_admin and not rights.has_folder_volume(snapshot, name):

@@ -18,6 +18,7 @@ from pyswarm.manager.api.access.scope import Labelled, is_reserved_stack, stack_
 from pyswarm.manager.api.access.services import ServiceRules
 from pyswarm.manager.core.allocator.port_access import differ_only_in_privacy
 from pyswarm.manager.core.orchestrator.updates.rolling_update import revision_for
+from pyswarm.manager.core.ownership.volume_names import VolumeUse
 from pyswarm.manager.core.references.payloads import Payload
 from pyswarm.manager.core.tasks.managed_objects import is_managed
 from pyswarm.manager.core.volumes.cluster_users import is_created, named_mounts
@@ -127,6 +128,11 @@ class PlanCheck:
                 volume.id, new
             ):
                 pass
+            case _, VolumeOperation(kind=OperationKind.BACKUP) as after if old is None or self._gives_way(after):
+                for part in after.volumes:
+                    yield from self.backup_refusals(part.name)
+            case (ManagedVolume() | None) as before, ManagedVolume() as after if self._is_backed_up(before, after):
+                pass
             case ManagedVolume() as before, _ if self._forgets_own_volume(before, new):
                 pass
             case DataLocation() as before, None if self._owns_copy(before):
@@ -160,6 +166,14 @@ class PlanCheck:
         elif stack and self._snapshot.stack(stack) is None and self._is_reserved_stack(stack):
             message = f"the names of stack {stack} would overlap those of a user's scope"
             yield Refusal(kind, name, "labels", message, "Choose a stack name without an underscore.")
+
+    def backup_refusals(self, name: str) -> Iterator[Refusal]:
+        """A backup pauses the volume's tasks, so it needs the right to mount the volume."""
+        if not self._owns_volume(name):
+            yield Refusal("volume", name, "", "it does not belong to your stacks", _ASK_ADMIN)
+        elif self._services.volumes.mount_refusal(VolumeUse(name, "", read_only=True)):
+            message = "only an admin may back it up, because you may not mount it"
+            yield Refusal("volume", name, "", message, _ASK_ADMIN)
 
     def _owns_versions(self, kind: str, base: str) -> bool:
         """Whether the caller owns all versions of a secret or config. A new version replaces them everywhere."""
@@ -255,6 +269,23 @@ class PlanCheck:
         before = blank_record(new) if old is None else with_current_node(self._snapshot, old)
         is_own = new.cluster is None and self._rights.has_folder_volume(self._snapshot, new.name)
         return is_own and replace(before, copies=new.copies) == new
+
+    def _is_backed_up(self, old: ManagedVolume | None, new: ManagedVolume) -> bool:
+        """Whether a record is written unchanged, for a backup in this plan, which is checked separately."""
+        is_unchanged = (
+            new == (blank_record(new) if old is None else with_current_node(self._snapshot, old)) or new == old
+        )
+        return is_unchanged and new.id in self._backed_up_ids
+
+    def _gives_way(self, backup: VolumeOperation) -> bool:
+        """Whether a backup ends for a new one in this plan (features/volumes/preemption.py)."""
+        return backup.is_finished and any(part.volume_id in self._backed_up_ids for part in backup.volumes)
+
+    @cached_property
+    def _backed_up_ids(self) -> set[str]:
+        created = (change.object for change in self._changes if isinstance(change, Create))
+        backups = (obj for obj in created if isinstance(obj, VolumeOperation) and obj.kind is OperationKind.BACKUP)
+        return {part.volume_id for backup in backups for part in backup.volumes}
 
     def _restores_folder(self, operation: VolumeOperation) -> bool:
         """Whether it restores retained copies in place. The writes of its volumes' records are checked separately."""

@@ -8,9 +8,9 @@ from functools import partial
 from typing import Any, Unpack
 
 from pyswarm.common.log import get_logger
-from pyswarm.manager.api.access.checks import authorize, check_may_manage_copies
+from pyswarm.manager.api.access.checks import authorize, check_may_back_up, check_may_manage_copies
 from pyswarm.manager.api.access.rights import Rights
-from pyswarm.manager.api.caller import caller_rights, in_callers_thread
+from pyswarm.manager.api.caller import caller_rights, if_visible, in_callers_thread
 from pyswarm.manager.api.servicer import StoreAccess, StoreServicer
 from pyswarm.manager.core.volumes.cluster_users import ClusterUsers
 from pyswarm.manager.core.volumes.data_sources import local_data_problem
@@ -32,13 +32,14 @@ from pyswarm.manager.features.volumes.preemption import preempting
 from pyswarm.manager.features.volumes.requests import back_up, discard, forget, move, one_operation, set_policy, verify
 from pyswarm.manager.features.volumes.restore.destination import restore_warnings
 from pyswarm.manager.features.volumes.restore.request import restore, unchanged_volumes
+from pyswarm.manager.features.volumes.stack_backup import StackBackup, back_up_stack
 from pyswarm.manager.features.volumes.transitions import cancel
 from pyswarm.manager.store.changes import NewId, Plan
 from pyswarm.manager.store.kinds import YES, nodes_with_data
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.codec.messages import to_message
+from pyswarm.proto.codec.messages import check_understood, to_message
 from pyswarm.proto.errors import NotFound, PermissionDenied
-from pyswarm.proto.model.volumes import ManagedVolume, VolumeOperation
+from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, VolumeOperation
 from pyswarm.proto.v1 import volumes_pb2 as pb
 from pyswarm.proto.v1 import volumes_pb2_grpc
 
@@ -101,7 +102,32 @@ class VolumesServicer(StoreServicer, volumes_pb2_grpc.VolumesServicer):
         )
 
     async def BackupVolume(self, request: pb.BackupVolumeRequest, context: Any) -> pb.VolumeOperation:
+        check_may_back_up(caller_rights(), await self._read(), request.volume.name)
         return await self._start(back_up, request.volume, target=request.target, is_live=request.is_live)
+
+    async def BackupStack(self, request: pb.BackupStackRequest, context: Any) -> pb.StackBackup:
+        check_understood(request)
+        rights, response = caller_rights(), pb.StackBackup()
+
+        def decide(snapshot: Snapshot) -> Plan:
+            nonlocal response
+            with rights.masking_errors():
+                backup = back_up_stack(
+                    if_visible(snapshot, request.stack),
+                    request.stack,
+                    target=request.target,
+                    authorize=lambda plan: authorize(rights, snapshot, plan.changes),
+                    now=self._clock.now(),
+                    new_id=self._entropy.new_id,
+                )
+            response = _stack_backup_message(backup, rights, is_started=not request.dry_run)
+            return backup.plan
+
+        if request.dry_run:
+            await in_callers_thread(decide, await self._read())
+        else:
+            await self._write(decide)
+        return response
 
     async def VerifyVolume(self, request: pb.VerifyVolumeRequest, context: Any) -> pb.VolumeOperation:
         return await self._start(verify, request.volume)
@@ -210,13 +236,34 @@ def plan_restore(
 
 
 def visible_operation(snapshot: Snapshot, rights: Rights, id: str) -> VolumeOperation:
-    """Only admins may abbreviate the id, or see operations on other volumes than their projects' folders (pure)."""
+    """Only admins may abbreviate the id, or see more than backups and the operations on projects' folders (pure)."""
     if rights.is_admin:
         return one_operation(snapshot, id)
     operation = snapshot.find(VolumeOperation, id)
-    if operation is None or not all(rights.has_folder_volume(snapshot, part.name) for part in operation.volumes):
+    if operation is None or not all(_may_follow(snapshot, rights, operation, part.name) for part in operation.volumes):
         raise NotFound(f"no such volume operation: {id}", remedy="`pyswarm volume history NAME` shows the results.")
     return rights.redact(operation)
+
+
+def _may_follow(snapshot: Snapshot, rights: Rights, operation: VolumeOperation, name: str) -> bool:
+    if operation.kind is OperationKind.BACKUP:
+        return rights.scope is None or rights.scope.has_volume(snapshot, name)
+    return rights.has_folder_volume(snapshot, name)
+
+
+def _stack_backup_message(backup: StackBackup, rights: Rights, *, is_started: bool) -> pb.StackBackup:
+    message = pb.StackBackup(left_out=backup.left_out)
+    for each in backup.sets:
+        item = message.sets.add(volumes=[each.volume.name], node_name=each.volume.node_name)
+        if each.error is not None:
+            item.error, item.remedy = rights.mask(each.error.message), rights.mask(each.error.remedy)
+        if each.operation is not None:
+            item.volumes[:] = [part.name for part in each.operation.volumes]
+            item.target, item.operation_id = each.operation.target, each.operation.id if is_started else ""
+            item.paused_services[:] = [
+                n for n in each.paused_services if rights.scope is None or rights.scope.has_name(n)
+            ]
+    return message
 
 
 def _written_operation(version: int, plan: Plan) -> pb.VolumeOperation:

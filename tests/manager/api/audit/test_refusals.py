@@ -71,7 +71,7 @@ def write(channel: Any) -> Awaitable[object]:
 @pytest.mark.long
 def test_what_a_scope_forbids_is_recorded_with_its_object(cluster: UserCluster):
     alice = cluster.add_user("alice", UserRole.OPERATOR, stacks=("shop",))
-    backup = volumes_pb2.BackupVolumeRequest(volume=volumes_pb2.VolumeSelector(name="shop_data"), target="offsite")
+    backup = volumes_pb2.BackupVolumeRequest(volume=volumes_pb2.VolumeSelector(name="blog_data"), target="offsite")
     refuse(
         cluster,
         alice,
@@ -83,7 +83,7 @@ def test_what_a_scope_forbids_is_recorded_with_its_object(cluster: UserCluster):
     assert refusals_of(cluster, "alice") == [
         ("stack.deploy", "shop"),
         ("stack.plan", "blog"),
-        ("volume.backup", "shop_data"),
+        ("volume.backup", "blog_data"),
         ("service.create", "shop_web"),
     ]
 
