@@ -7,6 +7,7 @@ from msgspec import Struct
 
 from pyswarm.common.values.human import iso_time
 from pyswarm.proto.model.releases import ChangedService, Phase, ReleaseFailure, ReleaseStatus, StackLock
+from pyswarm.proto.model.routes import Maintenance
 
 
 class StackHistory(Struct, frozen=True):
@@ -56,6 +57,11 @@ def describe_hand_changes(services: Iterable[ChangedService]) -> Iterator[str]:
 
 def describe_overwriting(hand_changes: Iterable[str]) -> str:
     return "\n".join(("changes that were made by hand would be overwritten:", *hand_changes))
+
+
+def describe_maintenance(stack: str, maintenance: Maintenance) -> str:
+    since = iso_time(maintenance.since)
+    return f"the routes of stack {stack} show a maintenance page, which {maintenance.user} put up at {since}"
 
 
 def describe_lock(stack: str, lock: StackLock) -> str:

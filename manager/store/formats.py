@@ -61,6 +61,7 @@ SINCE: Final[Mapping[str, int]] = {
     "Stack.current": 8,
     "Stack.history": 8,
     "Stack.lock": 8,
+    "Stack.maintenance": 8,
     "Stack.rollout": 8,
     "Stack.submitted_version": 8,
     "Stack.waiting": 8,
@@ -73,6 +74,7 @@ _DESCRIPTIONS: Final[Mapping[str, str]] = {
     "Cluster.is_data_path_plain": "--data-path-encryption",
     "Cluster.key_generation": "--rotate-data-path-keys",
     "Stack.lock": "locking a stack",
+    "Stack.maintenance": "a maintenance page",
     "TaskSpec.restarts": "restarting a service, unlike `service update --force`,",
 }
 """User-facing descriptions of the names in SINCE that no more specific check rejects first."""

@@ -99,6 +99,7 @@ By = Literal[
     "folders",
     "members",
     "locked",
+    "maintenance",
     "stack",
     "address",
 ]
@@ -406,6 +407,7 @@ KINDS: Final[tuple[StoredKind, ...]] = (
             Index("stack", attrgetter("id")),
             Index("running", lambda stack: YES if stack.is_releasing else ""),
             Index("locked", lambda stack: YES if stack.lock else ""),
+            Index("maintenance", lambda stack: YES if stack.maintenance else ""),
         ),
     ),
     StoredKind("release", Release, indexes=(Index("stack", attrgetter("stack")),), since=8),

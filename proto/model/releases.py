@@ -8,6 +8,7 @@ from msgspec import Struct
 from pyswarm.proto.model.logins import Login
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.objects import HandChange, UpdateStatus
+from pyswarm.proto.model.routes import Maintenance
 from pyswarm.proto.model.spec import ServiceSpec
 
 
@@ -232,9 +233,15 @@ class Stack(Struct, frozen=True, omit_defaults=True, gc=False, tag="stack"):
     waiting: Rollout | None = None
     baseline: Baseline | None = None
     lock: StackLock | None = None
+    maintenance: Maintenance | None = None
 
     def status_of(self, number: int) -> ReleaseStatus | None:
         return next((status for status in self.history if status.number == number), None)
+
+    @property
+    def is_blank(self) -> bool:
+        """A stack that Docker's client has deployed needs a record only for a lock or for maintenance."""
+        return not self.history and self.lock is None and self.maintenance is None
 
     @property
     def is_releasing(self) -> bool:

@@ -31,6 +31,9 @@ LOCAL_DOMAINS: Final = ("test", "localhost", "internal")
 PRIVATE_DOMAINS: Final = ("local", "lan", "home", "home.arpa", "corp", "intranet", "private", "localdomain")
 """Outside the public DNS (RFC 6762 with its appendix G, RFC 8375), but a private ACME server may issue for them."""
 
+MAINTENANCE_PAGE_BYTES_MAX: Final = 64 * 1024
+"""HAProxy's own responses must fit into one buffer."""
+
 LOCAL_ISSUER: Final = "local"
 
 NO_INHERITANCE: Final = "false"
@@ -118,6 +121,14 @@ class Route(Struct, frozen=True, omit_defaults=True, gc=False):
     certificate: Ordinary[str] = ""
     is_exact_path: Ordinary[bool] = False
     options: Ordinary[RouteOptions] = NO_OPTIONS
+
+
+class Maintenance(Struct, frozen=True, omit_defaults=True, gc=False):
+    """The proxy answers a stack's routes with status 503 and `page`, which is HTML. Lists of routes omit the page."""
+
+    user: str = ""
+    since: float = 0.0
+    page: str = ""
 
 
 class ProxySpec(Struct, frozen=True, omit_defaults=True, gc=False):

@@ -244,6 +244,7 @@ def _tracked_attributes(subject: Object | None) -> Attributes:
             **({"release": str(status.number), "phase": describe_phase(status), "user": status.user} if status else {}),
             "waiting": str(subject.waiting.number) if subject.waiting else "",
             "lock": subject.lock.reason if subject.lock else "",
+            "maintenance": "on" if subject.maintenance else "off",
         }
     if isinstance(subject, Secret | Config):
         return {"labels": ",".join(f"{key}={value}" for key, value in sorted(subject.spec.labels.items()))}

@@ -1,6 +1,6 @@
 """Build the explanation that `pyswarm why` prints for a stack: its release, and the services that are not up (pure)."""
 
-from pyswarm.common.rules.releases import describe_hand_changes, describe_lock, describe_release
+from pyswarm.common.rules.releases import describe_hand_changes, describe_lock, describe_maintenance, describe_release
 from pyswarm.manager.api.explain.explanation import Explanation
 from pyswarm.manager.core.health.assessor import Assessor
 from pyswarm.manager.core.releases.hand_changes import changed_services
@@ -26,6 +26,9 @@ def explain_stack(snapshot: Snapshot, stack: Stack, *, now: float) -> Explanatio
 
     if stack.lock is not None:
         facts.append(describe_lock(stack.id, stack.lock))
+    if stack.maintenance is not None:
+        facts.append(describe_maintenance(stack.id, stack.maintenance))
+        remedies.append(f"`pyswarm stack maintenance off {stack.id}` ends the maintenance.")
     if stack.is_releasing:
         remedies.append(
             f"`pyswarm stack wait {stack.id}` follows the release, and `pyswarm stack abort {stack.id}` undoes it."

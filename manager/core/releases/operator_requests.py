@@ -50,6 +50,6 @@ def unlock_stack(snapshot: Snapshot, name: str) -> Plan:
     stack = require_stack(snapshot, name)
     if stack.lock is None:
         return Plan()
-    # A stack that Docker's client has deployed had a record only for the lock.
-    change = Update(replace(stack, lock=None)) if stack.history else Delete("stack", name, stack.version)
+    unlocked = replace(stack, lock=None)
+    change = Delete("stack", name, stack.version) if unlocked.is_blank else Update(unlocked)
     return Plan((change,), why=f"stack {name} was unlocked")

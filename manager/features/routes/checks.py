@@ -20,7 +20,7 @@ from pyswarm.manager.features.routes.certificates.pem import inspect_pem
 from pyswarm.manager.features.routes.haproxy.config import OPTION_BYTES_MAX, ROUTE_BYTES_MAX, option_bytes, route_bytes
 from pyswarm.manager.features.routes.protection import check_protection, check_published_ports, password_files
 from pyswarm.manager.features.routes.redirects import check_redirects
-from pyswarm.manager.features.routes.table import ServiceRoute, all_routes, proxy_ports
+from pyswarm.manager.features.routes.table import ServiceRoute, all_routes, proxy_ports, routes_in_maintenance
 from pyswarm.manager.hidden_names import mask_names
 from pyswarm.manager.store.changes import Change, Create, Delete, Update
 from pyswarm.manager.store.kinds import name_key
@@ -55,7 +55,7 @@ def check_routes(snapshot: Snapshot, changes: Sequence[Change]) -> tuple[Change,
         _check_duplicates(routes, services)
         check_redirects(routes, services)
         check_published_ports(snapshot, routes, services)
-    _check_option_size(after, routes, has_new_routes=bool(services))
+    check_option_size(after, routes, has_new_routes=bool(services))
     for service in services.values():
         _check_encryption(after, service)
     _check_certificates(after, routes, services, secret_ids)
@@ -143,11 +143,16 @@ def _check_limits(routes: Sequence[ServiceRoute]) -> None:
             )
 
 
-def _check_option_size(snapshot: Snapshot, routes: Sequence[ServiceRoute], *, has_new_routes: bool) -> None:
+def check_option_size(snapshot: Snapshot, routes: Sequence[ServiceRoute], *, has_new_routes: bool) -> None:
     """A secret can only add the users of `basic_auth`."""
-    if not any(route.options != NO_OPTIONS if has_new_routes else route.options.basic_auth for route, _ in routes):
+    pages = {route: maintenance.page for route, maintenance in routes_in_maintenance(snapshot, routes).items()}
+    if has_new_routes:
+        may_grow = bool(pages) or any(route.options != NO_OPTIONS for route, _ in routes)
+    else:
+        may_grow = any(route.options.basic_auth for route, _ in routes)
+    if not may_grow:
         return
-    if option_bytes((route for route, _ in routes), password_files(snapshot, routes)) > OPTION_BYTES_MAX:
+    if option_bytes((route for route, _ in routes), password_files(snapshot, routes), pages) > OPTION_BYTES_MAX:
         raise ResourceExhausted(
             f"the options of all routes would take more than {OPTION_BYTES_MAX:,} bytes in the proxy's configuration",
             remedy="Give routes equal options, which they share, or set long response headers in the application.",

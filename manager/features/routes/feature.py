@@ -12,6 +12,7 @@ from pyswarm.manager.features.routes.certificates.jobs import DnsCredentials
 from pyswarm.manager.features.routes.checks import certificate_version_warnings, check_routes
 from pyswarm.manager.features.routes.handover import check_rollback_keeps_routes
 from pyswarm.manager.features.routes.loop import route_loops
+from pyswarm.manager.features.routes.maintenance import maintenance_notice
 from pyswarm.manager.features.routes.option_guards import lost_protection_warnings, with_current_protection
 from pyswarm.manager.features.routes.outages import with_proxy_loss
 from pyswarm.manager.features.routes.protection import path_warnings, protection_warnings
@@ -64,11 +65,12 @@ def _stack_warnings(snapshot: Snapshot, write: StackWrite) -> Iterable[str]:
     if not _has_routes(write.specs):
         return ()
     lost = lost_protection_warnings(snapshot, write.stack, write.specs)
+    notices = filter(None, [maintenance_notice(snapshot, write.stack)])
     if write.is_rollback:  # the client does not know these specs, so it cannot have asked for their warnings
-        return (*lost, *protection_warnings(snapshot, write.specs))
+        return (*lost, *protection_warnings(snapshot, write.specs), *notices)
     # `up` asks for no warnings about unchanged specs. It writes in stages, so a closed route may yet get its source.
     paths = [text for route, text in path_warnings(routes_after(snapshot, write.specs)).items() if not is_closed(route)]
-    return (*certificate_notices(snapshot, write.plan, write.stack), *lost, *paths)
+    return (*certificate_notices(snapshot, write.plan, write.stack), *lost, *paths, *notices)
 
 
 async def _check_dns_credentials(snapshot: Snapshot, secret: Secret, data: bytes) -> None:

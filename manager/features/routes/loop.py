@@ -93,6 +93,7 @@ def _selectors(snapshot: Snapshot) -> tuple[Selector, ...]:
     unrouted = (service for service in attached_services(snapshot) if not service.spec.endpoint_spec.routes)
     return (
         Selector("service", "routed", YES),
+        Selector("stack", "maintenance", YES),
         Selector("network", "id", PROXY_NETWORK_ID),
         *(Selector("service", "id", service.id) for service in unrouted),
         *(Selector("task", "service", id) for id in sorted(awaited | sticky)),

@@ -11,7 +11,7 @@ from pyswarm.manager.api.explain.loss_scenario import LossScenario
 from pyswarm.manager.core.health.assessor import Assessor
 from pyswarm.manager.core.tasks.managed_objects import proxy_service
 from pyswarm.manager.features.routes.handover import pending_handovers
-from pyswarm.manager.features.routes.table import ServiceRoute
+from pyswarm.manager.features.routes.table import ServiceRoute, routes_in_maintenance
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.health import HealthState
 from pyswarm.proto.model.node_loss import NodeLoss, Outcome
@@ -28,12 +28,13 @@ class RouteHealth(NamedTuple):
 
 
 def route_health(snapshot: Snapshot, routes: Sequence[ServiceRoute], *, now: float) -> dict[Route, RouteHealth]:
-    """Redirects are left out, since they need no task."""
+    """Redirects and routes in maintenance are left out, since they need no task."""
     assessor, result = Assessor(snapshot, now=now), {}
     assessments: dict[str, Assessment] = {}
     by_target: dict[tuple[str, int], RouteHealth] = {}
+    in_maintenance = routes_in_maintenance(snapshot, routes)
     for route, service in routes:
-        if route.options.redirect:
+        if route.options.redirect or route in in_maintenance:
             continue
         if service.id not in assessments:
             assessments[service.id] = assessor.assess(service)

@@ -36,11 +36,12 @@ from pyswarm.manager.features.routes.haproxy.maps import (
     Backend,
     has_current_options,
     parse_route_maps,
+    route_key,
 )
 from pyswarm.manager.features.routes.protection import password_files
 from pyswarm.manager.features.routes.proxy_service import proxy_service_spec, remove_surplus_replicas
 from pyswarm.manager.features.routes.settings import with_defaults
-from pyswarm.manager.features.routes.table import ServiceRoute, all_routes
+from pyswarm.manager.features.routes.table import ServiceRoute, all_routes, routes_in_maintenance
 from pyswarm.manager.features.routes.task_pools import with_task_pools
 from pyswarm.manager.store.changes import Change, Create, Delete, NewId, Update
 from pyswarm.manager.store.kinds import KIND_OF
@@ -126,9 +127,10 @@ def _container(
     previous = {route: handover.backend for route, handover in pending_handovers(snapshot, routes).items()}
     backends = [previous.get(route) or Backend(route, backend_address(service)) for route, service in routes]
     backends = [_with_certificate_state(backend, certificates) for backend in backends]
+    backends += plain_http_backends(snapshot, routes)
     passwords = password_files(snapshot, routes)
     files = render(
-        with_task_pools(snapshot, [*backends, *plain_http_backends(snapshot, routes)], passwords, now=now),
+        _with_pages(snapshot, routes, with_task_pools(snapshot, backends, passwords, now=now)),
         {host: secret.id for host, secret in certificates.items()},
         proxy.account_thumbprint,
         settings,
@@ -204,6 +206,15 @@ def _with_certificate_state(backend: Backend, certified_hosts: Collection[str]) 
     host = backend.route.host
     is_covered = not host or host in certified_hosts or wildcard_of(host) in certified_hosts
     return dataclasses.replace(backend, lacks_certificate=backend.route.protocol == "https" and not is_covered)
+
+
+def _with_pages(snapshot: Snapshot, routes: Sequence[ServiceRoute], backends: Sequence[Backend]) -> list[Backend]:
+    """Match by host and path: during a handover, a backend has its route's former port or protocol."""
+    pages = {route_key(route): each.page for route, each in routes_in_maintenance(snapshot, routes).items()}
+    return [
+        dataclasses.replace(backend, pool=None, page=page) if (page := pages.get(route_key(backend.route))) else backend
+        for backend in backends
+    ]
 
 
 def _service_changes(snapshot: Snapshot, spec: ServiceSpec, new_id: NewId) -> tuple[Change, ...]:

@@ -1,15 +1,17 @@
 """The Routes service. No response contains a key."""
 
-from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from contextlib import aclosing
+from functools import partial
 from typing import Any, Unpack
 
 from msgspec.structs import replace
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.pki.pem_files import certificate_to_pem, parse_certificates
+from pyswarm.manager.api.access.checks import authorize
 from pyswarm.manager.api.access.rights import UNRESTRICTED, Rights
-from pyswarm.manager.api.caller import caller_rights, in_callers_thread
+from pyswarm.manager.api.caller import caller_name, caller_rights, if_visible, in_callers_thread
 from pyswarm.manager.api.logs import LogBroker
 from pyswarm.manager.api.servicer import StoreAccess, StoreServicer
 from pyswarm.manager.core.references.proxy_network import has_routes, proxy_settings, routed_services
@@ -20,22 +22,31 @@ from pyswarm.manager.features.routes.certificates.sources import with_shared_cer
 from pyswarm.manager.features.routes.certificates.status import certificate_status
 from pyswarm.manager.features.routes.front import front_warnings
 from pyswarm.manager.features.routes.haproxy.maps import route_id
+from pyswarm.manager.features.routes.maintenance import (
+    end_maintenance,
+    forwarded_services,
+    open_port_warnings,
+    page_of,
+    start_maintenance,
+)
 from pyswarm.manager.features.routes.outages import route_health
 from pyswarm.manager.features.routes.protection import password_problem
 from pyswarm.manager.features.routes.proxy_reports import ProxyReport, QueryPort, ask_proxies, wanted_generation
 from pyswarm.manager.features.routes.request_log import RequestLog
 from pyswarm.manager.features.routes.settings import update_proxy, with_defaults
 from pyswarm.manager.features.routes.status import pending_routes, proxy_problem
-from pyswarm.manager.features.routes.table import all_routes, proxy_ports
+from pyswarm.manager.features.routes.table import all_routes, proxy_ports, routes_in_maintenance
 from pyswarm.manager.features.routes.task_pools import sticky_problems
+from pyswarm.manager.store.changes import Delete, Plan
+from pyswarm.manager.store.formats import check_writable
 from pyswarm.manager.store.kinds import YES
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.codec.messages import from_message, to_message
+from pyswarm.proto.codec.messages import check_understood, from_message, to_message
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.model.networks import PROXY_NETWORK_ID
 from pyswarm.proto.model.objects import Network
 from pyswarm.proto.model.route_traffic import RouteTraffic
-from pyswarm.proto.model.routes import PROXY_NAME, HostCertificate, Proxy, ProxySpec
+from pyswarm.proto.model.routes import PROXY_NAME, HostCertificate, Maintenance, Proxy, ProxySpec
 from pyswarm.proto.v1 import logs_pb2, routes_pb2_grpc, types_pb2
 from pyswarm.proto.v1 import routes_pb2 as pb
 
@@ -76,6 +87,18 @@ class RoutesServicer(StoreServicer, routes_pb2_grpc.RoutesServicer):
             async for message in messages:
                 yield message
 
+    async def StartMaintenance(self, request: pb.StartMaintenanceRequest, context: Any) -> pb.MaintenancePlan:
+        check_understood(request)
+        page = page_of(page=request.page if request.HasField("page") else None, message=request.message)
+        maintenance = Maintenance(caller_name(), self._clock.now(), page)
+        return await self._change_maintenance(
+            request.stack, partial(start_maintenance, maintenance=maintenance), dry_run=request.dry_run
+        )
+
+    async def EndMaintenance(self, request: pb.EndMaintenanceRequest, context: Any) -> pb.MaintenancePlan:
+        check_understood(request)
+        return await self._change_maintenance(request.stack, end_maintenance, dry_run=request.dry_run)
+
     async def GetProxy(self, request: pb.GetProxyRequest, context: Any) -> pb.ProxyInfo:
         return _proxy_info(await self._read())
 
@@ -93,6 +116,28 @@ class RoutesServicer(StoreServicer, routes_pb2_grpc.RoutesServicer):
         info.warnings.extend(front_warnings(self._store.view, fields))
         return info
 
+    async def _change_maintenance(
+        self, stack: str, change: Callable[[Snapshot, str], Plan], *, dry_run: bool
+    ) -> pb.MaintenancePlan:
+        rights = caller_rights()
+
+        def decide(snapshot: Snapshot) -> Plan:
+            plan = change(if_visible(snapshot, stack), stack)
+            # The page takes the place of these services, so it needs the right to remove them.
+            removals = [Delete("service", service.id) for service in forwarded_services(snapshot, stack)]
+            authorize(rights, snapshot, [*plan.changes, *removals])
+            check_writable(plan.changes, snapshot)
+            return plan
+
+        before = await self._read()
+        if dry_run:
+            after = before.with_changes(decide(before).changes, version=before.version + 1)
+        else:
+            async with self._writer.serialized():
+                await self._writer.update(decide)
+            after = self._store.view
+        return await in_callers_thread(_maintenance_plan, before, after, stack, rights, self._clock.now())
+
 
 async def _check_dns_provider(snapshot: Snapshot, requested: ProxySpec, fields: frozenset[str]) -> None:
     """Have the library check the provider and the options in the secret. Raises FailedPrecondition."""
@@ -101,6 +146,19 @@ async def _check_dns_provider(snapshot: Snapshot, requested: ProxySpec, fields: 
     if settings.dns_provider:
         credentials = credentials_of(snapshot, provider=settings.dns_provider, secret_name=settings.dns_secret)
         await check_credentials(credentials)
+
+
+def _maintenance_plan(before: Snapshot, after: Snapshot, stack: str, rights: Rights, now: float) -> pb.MaintenancePlan:
+    service_ids = {service.id for service in forwarded_services(after, stack)}
+    listed = _route_list(after, rights, (), now).routes
+    routes = [status for status in listed if status.service_id in service_ids and not status.route.options.redirect]
+    is_on = any(status.HasField("maintenance") for status in routes)
+    record = before.stack(stack)
+    return pb.MaintenancePlan(
+        routes=routes,
+        was_on=record is not None and record.maintenance is not None,
+        warnings=open_port_warnings(after, stack) if is_on else (),
+    )
 
 
 def _route_list(
@@ -121,7 +179,9 @@ def _route_list(
     pending = pending_routes(snapshot, statuses)
     ports = proxy_ports(proxy_settings(snapshot))
     healths = route_health(snapshot, routes, now=now)
+    in_maintenance = routes_in_maintenance(snapshot, routes)
     for (route, service), status in statuses:
+        maintenance = in_maintenance.get(route)
         outage, problem = (health.outage, health.port_problem) if (health := healths.get(route)) else ("", None)
         response.routes.add(
             route=to_message(route, types_pb2.Route),
@@ -130,6 +190,7 @@ def _route_list(
             certificate=None if status is None else to_message(status, pb.CertificateStatus),
             port_problem=password_problem(snapshot, route) or (problem.text if problem else ""),
             outage=rights.mask(outage),
+            maintenance=None if maintenance is None else pb.Maintenance(user=maintenance.user, since=maintenance.since),
             is_pending=route in pending,
             published_port=ports[route.protocol],
             traffic=[to_message(by_id.get(route_id(route), idle), pb.RouteTraffic) for by_id, idle in counters],

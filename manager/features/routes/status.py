@@ -17,6 +17,7 @@ from pyswarm.manager.features.routes.checks import check_proxy_can_run
 from pyswarm.manager.features.routes.handover import pending_handovers, proxy_files
 from pyswarm.manager.features.routes.haproxy.files import parse_certificate_list
 from pyswarm.manager.features.routes.haproxy.maps import current_target, has_current_options, parse_route_maps
+from pyswarm.manager.features.routes.maintenance import maintenance_notice
 from pyswarm.manager.features.routes.protection import password_problem
 from pyswarm.manager.features.routes.table import ServiceRoute, all_routes
 from pyswarm.manager.features.routes.task_pools import is_sticky, sticky_problems
@@ -88,6 +89,7 @@ def with_route_facts(snapshot: Snapshot, explanation: Explanation, now: float) -
         if item.successor.id == explanation.id
     ][:EXPLAINED_ROUTES_MAX]
     texts = [password_problem(snapshot, route) for route, _ in explained]
+    texts.append(maintenance_notice(snapshot, service.stack))
     if any(map(is_sticky, routes)):
         texts.append(sticky_problems(snapshot, now=now).get(explanation.id, ""))
     route_problems = [text.partition("\n") for text in texts if text]

@@ -8,9 +8,11 @@ from msgspec.structs import replace
 
 from pyswarm.common.validation.route_inheritance import with_inherited_options
 from pyswarm.manager.core.references.proxy_network import routed_services
+from pyswarm.manager.store.kinds import YES
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Service
-from pyswarm.proto.model.routes import STANDARD_PORTS, ProxySpec, Route
+from pyswarm.proto.model.releases import Stack
+from pyswarm.proto.model.routes import STANDARD_PORTS, Maintenance, ProxySpec, Route
 from pyswarm.proto.model.spec import ServiceSpec
 
 
@@ -44,6 +46,16 @@ def _routes_of(services: Iterable[Service]) -> list[ServiceRoute]:
         if route.host in certificates and route.protocol == "https" and not route.certificate:
             routes[index] = ServiceRoute(replace(route, certificate=certificates[route.host]), service)
     return sorted(routes, key=lambda item: (item.route.host, item.route.path))
+
+
+def routes_in_maintenance(snapshot: Snapshot, routes: Sequence[ServiceRoute]) -> dict[Route, Maintenance]:
+    """Return those of the routes that the proxy answers with a page. Redirects go on."""
+    by_stack = {stack.id: stack.maintenance for stack in snapshot.found_by(Stack, "maintenance", YES)}
+    return {
+        route: maintenance
+        for route, service in routes
+        if not route.options.redirect and (maintenance := by_stack.get(service.stack))
+    }
 
 
 def proxy_ports(settings: ProxySpec) -> dict[str, int]:

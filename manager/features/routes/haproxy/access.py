@@ -59,12 +59,12 @@ def spellings_map(guarded: Iterable[Backend], protected: Iterable[Backend]) -> s
 
 
 def with_generation_check(files: Mapping[str, str], sections: Sequence[Section], generation: str) -> dict[str, str]:
-    """Make HAProxy refuse a mixture of old and new files, if any route is protected.
+    """Make HAProxy refuse a mixture of old and new files, if any route is protected or in maintenance.
 
     The agent replaces all files in one step, but HAProxy opens them one by one. The last that it opens is named after
     the generation, so it is missing if that step came in between.
     """
-    if not any(section.options.is_protected for section in sections):
+    if not any(section.options.is_protected or section.page_number for section in sections):
         return dict(files)
     name = f"{generation}.stamp"
     check = f"\nbackend generation\n    acl is_complete str() -m str -f {FILES_DIRECTORY}/{name}\n"

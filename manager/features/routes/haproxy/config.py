@@ -7,9 +7,19 @@ a request does not depend on the options of other routes.
 import re
 from collections import Counter
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from typing import Final
 
-from pyswarm.manager.features.routes.haproxy import access, forwarding, maps, options, servers, statistics, sticky
+from pyswarm.manager.features.routes.haproxy import (
+    access,
+    forwarding,
+    maps,
+    options,
+    pages,
+    servers,
+    statistics,
+    sticky,
+)
 from pyswarm.manager.features.routes.haproxy.files import FILES_DIRECTORY, RUN_DIRECTORY, certificate_list, digest
 from pyswarm.manager.features.routes.haproxy.maps import NOT_FOUND, Action, Backend, Section
 from pyswarm.manager.features.routes.haproxy.passwords import password_sections
@@ -59,6 +69,7 @@ def render(
     uncertified_hosts = {e.backend.route.host for e in entries["https"].values() if e.backend.lacks_certificate}
     files |= forwarding.forwarding_files(spec, uncertified_hosts)
     files |= access.access_files(entries)
+    files |= pages.page_files(entries)
     proxies = "\n".join(
         [
             *(_frontend(spec, protocol, thumbprint, sections) for protocol in ("http", "https")),
@@ -78,11 +89,17 @@ def route_bytes(route: Route) -> int:
     return maps.map_bytes(route)
 
 
-def option_bytes(routes: Iterable[Route], password_files: Mapping[str, PasswordFile]) -> int:
+def option_bytes(
+    routes: Iterable[Route],
+    password_files: Mapping[str, PasswordFile],
+    pages_by_route: Mapping[Route, str] | None = None,
+) -> int:
     """Return what the options of routes add to haproxy.cfg. Counting stops soon after OPTION_BYTES_MAX."""
     # Each route is counted in the largest state that it can reach without a checked write. task_pools.py counts pools.
-    entries = maps.map_entries(Backend(route, "0.0.0.0", lacks_certificate=True) for route in routes)
-    route_counts = Counter(entry.section for by_key in entries.values() for entry in by_key.values())
+    backends = [Backend(route, "0.0.0.0", lacks_certificate=True) for route in routes]
+    route_counts = _route_counts(backends)
+    if pages_by_route:
+        route_counts |= _route_counts(replace(each, page=pages_by_route.get(each.route, "")) for each in backends)
     total = sum(map(len, password_sections(password_files)))
     for section, count in route_counts.items():
         if total > OPTION_BYTES_MAX:
@@ -95,6 +112,10 @@ def option_bytes(routes: Iterable[Route], password_files: Mapping[str, PasswordF
 def section_bytes(section: Section, password_files: Mapping[str, PasswordFile]) -> int:
     """Return an upper bound on a section's size in haproxy.cfg."""
     return len(_backend(_LARGEST_SPEC, section, password_files)) + 1
+
+
+def _route_counts(backends: Iterable[Backend]) -> Counter[Section]:
+    return Counter(entry.section for by_key in maps.map_entries(backends).values() for entry in by_key.values())
 
 
 def _preamble(*, generation: str) -> str:
@@ -157,6 +178,9 @@ def _frontend(spec: ProxySpec, protocol: str, thumbprint: str, sections: Iterabl
 
 def _backend(spec: ProxySpec, section: Section, password_files: Mapping[str, PasswordFile]) -> str:
     lines = statistics.with_failure_marks(spec, section, access.access_rules(section, password_files))
+    headers = options.response_header_rules(section.options)
+    if section.action is Action.MAINTENANCE:
+        return _block(f"backend {section.name}", *lines, *headers, *pages.page_rules(section))
     if section.action is Action.FORWARD:
         lines += [*options.forwarding_lines(section), *servers.server_lines(section), *sticky.sticky_rules(section)]
     elif section.action is Action.UNAVAILABLE:
@@ -165,7 +189,7 @@ def _backend(spec: ProxySpec, section: Section, password_files: Mapping[str, Pas
         if not section.options.redirect:
             lines += forwarding.upgrade_rules(lacks_certificate=section.action is Action.UNCERTIFIED)
         lines += options.redirect_rules(spec, section)
-    return _block(f"backend {section.name}", *lines, *options.response_header_rules(section.options))
+    return _block(f"backend {section.name}", *lines, *headers)
 
 
 def _block(heading: str, *lines: str) -> str:

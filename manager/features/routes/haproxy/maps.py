@@ -50,17 +50,20 @@ class TaskPool:
 
 @dataclass(frozen=True, slots=True)
 class Backend:
-    """A route with its service's virtual IP, which is empty until one is allocated."""
+    """A route with its service's virtual IP, which is empty until one is allocated. `page` is for maintenance."""
 
     route: Route
     address: str
     pool: TaskPool | None = None
     lacks_certificate: bool = False
+    page: str = ""
 
 
 class Action(StrEnum):
     FORWARD = "services"
     UNAVAILABLE = "unavailable"
+    MAINTENANCE = "page"
+    """With a page's number, this is no longer than REDIRECT_TO_HTTP, by which `map_bytes` counts."""
     UNCERTIFIED = "uncertified"
     """Takes the place of the redirect to HTTPS until the host has a certificate."""
     REDIRECT_TO_HTTPS = "redirect"
@@ -80,13 +83,15 @@ class Section:
     """Whether its routes share their hosts with protection that they lack (spellings.py)."""
     adds_slash: bool = False
     """Whether browsers are redirected from the stripped prefix to PREFIX/, which an exact path does not match."""
+    page_number: int = 0
+    """Identifies the maintenance page, counting from 1."""
 
     @cached_property
     def name(self) -> str:
         variant = (f"{self.pool.service_id}:{self.pool.port}" if self.pool else "") + "/" * self.stripped_segments
         variant += "+" if self.adds_slash else ""
         suffix = (f"-{digest(variant)}" if variant else "") + (_GUARDED if self.is_guarded else "")
-        return f"{self.action}{_options_tag(self.options)}{suffix}"
+        return f"{self.action}{self.page_number or ''}{_options_tag(self.options)}{suffix}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,17 +105,25 @@ def map_entries(backends: Iterable[Backend]) -> dict[str, dict[str, Entry]]:
     ordered = sorted(backends, key=lambda backend: (backend.route.protocol, backend.address, backend.route.target_port))
     https_hosts = {backend.route.host for backend in ordered if backend.route.protocol == "https"}
     guarded = guarded_routes(backend.route for backend in ordered)
+    page_numbers = {page: number for number, page in enumerate(sorted({b.page for b in ordered} - {""}), start=1)}
     entries: dict[str, dict[str, Entry]] = {"http": {}, "https": {}}
     for backend in ordered:
         route, key = backend.route, route_key(backend.route)
         is_to_https = route.protocol == "https" or route.options.redirect in https_hosts
         if route.options.redirect:
             action = Action.REDIRECT_TO_HTTPS if is_to_https else Action.REDIRECT_TO_HTTP
+        elif backend.page:
+            action = Action.MAINTENANCE
         else:
             action = Action.FORWARD if backend.address else Action.UNAVAILABLE
         segments = route.path.rstrip("/").count("/") if route.options.strip_prefix else 0
         adds_slash = route.options.strip_prefix and not route.is_exact_path
-        section = Section(action, route.options, backend.pool, segments, route in guarded, adds_slash)
+        if action is Action.MAINTENANCE:
+            section = Section(
+                action, route.options, is_guarded=route in guarded, page_number=page_numbers[backend.page]
+            )
+        else:
+            section = Section(action, route.options, backend.pool, segments, route in guarded, adds_slash)
         entries[route.protocol][key] = Entry(section, backend)
         if route.protocol == "https":
             section = plain_http_section(route.options)
@@ -224,6 +237,7 @@ def _options_tag(options: RouteOptions) -> str:
 
 def _value(entry: Entry, protocol: str) -> str:
     route, address = entry.backend.route, entry.backend.address
-    has_target = route.protocol == protocol and entry.section.action is not Action.UNAVAILABLE
+    lacks_address = entry.section.action in (Action.UNAVAILABLE, Action.MAINTENANCE) and not address
+    has_target = route.protocol == protocol and not lacks_address
     target = f"{address}:{route.target_port}" if has_target else ""
     return f"{entry.section.name}/{route_id(route)}/{target}"

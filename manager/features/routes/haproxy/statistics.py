@@ -22,6 +22,9 @@ INFO_COMMAND: Final = b"show cli sockets\n"
 TRAFFIC_COMMAND: Final = b"show cli sockets; show peers; show table traffic\n"
 """The peers come first: the table is complete if they show that the wait for it has ended."""
 
+MAINTENANCE_VARIABLE: Final = "txn.is_maintenance"
+"""Marks a response with a maintenance page, whose status 503 does not count as an error."""
+
 _BUCKETS: Final = len(LATENCY_BOUNDS_MILLISECONDS) + 1
 _CLIENT_ERRORS, _SERVER_ERRORS, _COUNTERS = _BUCKETS, _BUCKETS + 1, _BUCKETS + 2
 
@@ -179,7 +182,8 @@ def _counting_rules() -> list[str]:
     bounds = LATENCY_BOUNDS_MILLISECONDS
     # The conditions have names, because a line is limited to 64 words.
     buckets = [*(f"within_{bound} count_{index}" for index, bound in enumerate(bounds)), f"count_{len(bounds)}"]
-    errors = f"{{ status lt 400 }} || {{ status lt 500 }} count_{_CLIENT_ERRORS} || count_{_SERVER_ERRORS}"
+    is_no_error = f"{{ status lt 400 }} || {{ var({MAINTENANCE_VARIABLE}) -m found }}"
+    errors = f"{is_no_error} || {{ status lt 500 }} count_{_CLIENT_ERRORS} || count_{_SERVER_ERRORS}"
     return [
         *(f"acl within_{bound} date(0,ms),sub(txn.started_at) -m int le {bound}" for bound in bounds),
         *(f"acl count_{index} sc_inc_gpc({index},2) -m found" for index in range(_COUNTERS)),

@@ -177,6 +177,8 @@ NEED_IMAGES = {
 """tests/e2e/projects/test_remote_builds.py and relay/test_open_builds.py call them in and out of a scope."""
 
 NEED_VOLUMES = {
+    "Volumes.BackupStack",
+    "Volumes.BackupVolume",
     "Volumes.ListManagedVolumes",
     "Volumes.PlanVolumeRestore",
     "Volumes.RestoreVolume",
@@ -186,8 +188,9 @@ NEED_VOLUMES = {
     "StackVolumes.RemoveStackVolume",
     "StackVolumes.QueryFolder",
 }
-"""tests/manager/features/volumes/test_volumes_api.py, tests/manager/api/access/test_folder_access.py,
-tests/e2e/projects/test_data.py and test_retained_folders.py call them in and out of a scope.
+"""tests/manager/features/volumes/test_volumes_api.py and test_stack_backup.py,
+tests/manager/api/access/test_folder_access.py, tests/e2e/projects/test_data.py and test_retained_folders.py
+call them in and out of a scope.
 """
 
 NEED_BACKUPS = {
@@ -201,7 +204,7 @@ NEED_BACKUPS = {
 NEED_RELEASES = {"Control.PlanPromoteStack", "Control.PromoteStack", "Releases.AbortRelease"}
 """They depend on a release's phase. tests/manager/api/test_releases_api.py calls them in and out of a scope."""
 
-NEED_ROUTES = {"Routes.ListRoutes", "Routes.SubscribeRouteLogs"}
+NEED_ROUTES = {"Routes.ListRoutes", "Routes.SubscribeRouteLogs", "Routes.StartMaintenance", "Routes.EndMaintenance"}
 """tests/manager/features/routes calls them with routes in and out of a scope."""
 
 REQUESTS = READS | WRITES | NEED_NODES

@@ -151,6 +151,7 @@ Rollout: user_id services kept recreated restarted removed logins aborted_by sta
 ServiceCheck: service_id name
 SlotExits: slot
 StackLock: user reason
+Maintenance: user page
 Removal: stack depends_on dependent_ids replica_addresses
 RemovedUser: name key_ids
 ReplicaVolume: container target
