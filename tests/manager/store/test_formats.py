@@ -90,9 +90,9 @@ def test_unused_new_fields_are_not_encoded() -> None:
 def test_only_writes_that_use_new_fields_wait_for_the_last_manager(
     addition: str, change: Change, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    snapshot = Snapshot.of(a_cluster())
     monkeypatch.setattr(formats, "FORMAT", 9)
     monkeypatch.setattr(formats, "SINCE", {addition: 9})
-    snapshot = Snapshot.of(a_cluster())
     check_writable([Create(a_task("t1")), Create(a_service("web")), Create(a_node("n1"))], snapshot)
     with pytest.raises(NotUpgradedYet, match=addition):
         check_writable([change], snapshot)
