@@ -80,6 +80,32 @@ class ChangedService(Struct, frozen=True, omit_defaults=True, gc=False):
     changes: tuple[HandChange, ...] = ()
 
 
+class PointVolume(Struct, frozen=True, omit_defaults=True, gc=False):
+    """A volume or host path in a restore point. The message in releases.proto describes the fields."""
+
+    name: str = ""
+    node_id: str = ""
+    node_name: str = ""
+    copy_id: str = ""
+    size_bytes: int = 0
+    limit_bytes: int = 0
+    omission: str = ""
+
+
+class RestorePoint(Struct, frozen=True, omit_defaults=True, gc=False):
+    """A stack's data just before a release. The message in releases.proto describes the fields."""
+
+    id: str = ""
+    release: int = 0
+    taken_at: float = 0.0
+    pause_seconds: float = 0.0
+    volumes: tuple[PointVolume, ...] = ()
+
+    @property
+    def covered(self) -> list[PointVolume]:
+        return [volume for volume in self.volumes if not volume.omission]
+
+
 class ReleaseStatus(Struct, frozen=True, omit_defaults=True, gc=False):
     """One line of a stack's history. The message in releases.proto describes the fields."""
 
@@ -100,6 +126,8 @@ class ReleaseStatus(Struct, frozen=True, omit_defaults=True, gc=False):
     replaced_payloads: tuple[str, ...] = ()
     size_bytes: int = 0
     completed_services: tuple[str, ...] = ()
+    point: RestorePoint | None = None
+    data_notes: tuple[str, ...] = ()
 
     @property
     def is_finished(self) -> bool:
@@ -131,6 +159,27 @@ class ServiceCheck(Struct, frozen=True, omit_defaults=True, gc=False):
     must_complete: bool = False
     accepts_paused_update: bool = False
     is_looping: bool = False
+
+
+class DataStep(StrEnum):
+    """What a release's first stage waits for. manager/features/restore_points does it."""
+
+    NONE = ""
+    POINT = "point"
+    FETCH = "fetch"
+    """The nodes prepare the data of a restore point, while the services run."""
+    SWITCH = "switch"
+    """The services are stopped, and the volumes get that data."""
+
+
+class DataWork(Struct, frozen=True, omit_defaults=True, gc=False):
+    """A release's work on volumes. `restored` is the point that a rollback returns to; `stopped` is what it starts."""
+
+    step: str = DataStep.NONE.value
+    since: float = 0.0
+    operation_ids: tuple[str, ...] = ()
+    restored: RestorePoint | None = None
+    stopped: tuple[str, ...] = ()
 
 
 class Rollout(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -166,6 +215,7 @@ class Rollout(Struct, frozen=True, omit_defaults=True, gc=False):
     """It has failed, and its undo begins at this time."""
     first_merges: tuple[tuple[str, str], ...] = ()
     """The volumes and subpaths whose first merges its undo takes back."""
+    data: DataWork = DataWork()
 
 
 class FormerService(Struct, frozen=True, omit_defaults=True, gc=False):

@@ -4,7 +4,7 @@ Times are seconds since the epoch. docs/reference/volumes.md describes the phase
 """
 
 from collections.abc import Mapping
-from enum import IntEnum
+from enum import IntEnum, StrEnum
 
 from pyswarm.proto.model.reasons import StateReason
 from pyswarm.proto.model.strict import Struct
@@ -75,6 +75,27 @@ class JobRetry(Struct, frozen=True, omit_defaults=True, gc=False):
     error: str = ""
 
 
+class PointPurpose(StrEnum):
+    RELEASE = ""
+    """A stack's data before a release, for `stack rollback --with-data`."""
+    CONVERSION = "conversion"
+    """A service's data between its old and its new version, until the new one has served."""
+    CONVERTED = "converted"
+    """What a failed conversion had made of the data."""
+    NEW_VOLUME = "new volume"
+    """The first data of volumes with other names."""
+
+
+class PointMark(Struct, frozen=True, omit_defaults=True, gc=False):
+    """Marks a copy, a snapshot or an operation as part of a restore point. All parts of one point have its `id`."""
+
+    id: str = ""
+    stack: str = ""
+    release: int = 0
+    purpose: str = PointPurpose.RELEASE.value
+    expires_at: float = 0.0
+
+
 class CopyState(IntEnum):
     UNSET = 0
     RETIRING = 1
@@ -105,6 +126,8 @@ class VolumeCopy(Struct, frozen=True, omit_defaults=True, gc=False):
     origin: StateReason | None = None
     device_id: str = ""
     used_seconds: float = 0.0
+    point: PointMark | None = None
+    """Only a copy outside a pool has one. It then expires with its restore point."""
 
 
 class PoolAction(IntEnum):
@@ -126,12 +149,13 @@ class PendingJob(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class VolumeSnapshot(Struct, frozen=True, omit_defaults=True, gc=False):
-    """A snapshot of a cluster volume. It follows the volume to other nodes. Only scheduled snapshots expire."""
+    """A snapshot of a cluster volume. It follows the volume to other nodes. One that a user took never expires."""
 
     id: str = ""
     label: str = ""
     created_at: float = 0.0
     is_scheduled: bool = False
+    point: PointMark | None = None
 
 
 class SyncDevice(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -298,6 +322,12 @@ class OperationVolume(Struct, frozen=True, omit_defaults=True, gc=False):
     """The devices of the two copies, as they were when the operation was committed or, until then, started."""
     source_device_id: str = ""
     """For a failover that may lose writes: the device on the destination that becomes the new one."""
+    limit_bytes: int = 0
+    """A restore point leaves out a `local` volume that is larger, unless this is 0."""
+    omission: str = ""
+    """Why the node has left the volume out of the restore point."""
+    new_name: str = ""
+    """The `local` volume that the restore point's copy becomes."""
 
     @property
     def is_switchover(self) -> bool:
@@ -339,6 +369,16 @@ class VolumeOperation(Struct, frozen=True, omit_defaults=True, gc=False, tag="op
     """The images that the destination of a move pulls before the tasks stop."""
     copy_node_id: str = ""
     """The node that sends the retained copy to restore, if the destination does not have it."""
+    point: PointMark | None = None
+    """The restore point that a snapshot takes, or a restore returns to. Such a snapshot may have both drivers."""
+    is_ready: bool = False
+    """With a `point`: the copies are complete, and manager/features/restore_points decides what follows."""
+    former_images: tuple[str, ...] = ()
+    """For a conversion: once the operation is ready, no task with these images starts on the volumes."""
+    former_task_ids: tuple[str, ...] = ()
+    """For a conversion: the tasks of the old version."""
+    labels: Mapping[str, str] = {}
+    """Those of the volumes that a restore point creates."""
 
     @property
     def node_ids(self) -> frozenset[str]:
@@ -363,8 +403,15 @@ class VolumeOperation(Struct, frozen=True, omit_defaults=True, gc=False, tag="op
         return self.kind is OperationKind.CREATE and any(volume.old_copy_id for volume in self.volumes)
 
     @property
+    def guards_conversion(self) -> bool:
+        """Whether it keeps, or brings back, the data that a service's new version may convert."""
+        return self.point is not None and self.point.purpose == PointPurpose.CONVERSION
+
+    @property
     def holds_tasks(self) -> bool:
         """Whether tasks that mount the volumes must be stopped, and no new ones may start."""
+        if self.phase is OperationPhase.FETCHING:
+            return self.guards_conversion
         if self.phase is OperationPhase.REVERTING:
             return self.kind is OperationKind.MOVE
         return OperationPhase.STOPPING <= self.phase <= OperationPhase.ACTIVATING

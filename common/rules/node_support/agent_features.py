@@ -81,6 +81,9 @@ USAGE_SAMPLES: Final = "usage-samples"
 VOLUME_JOBS: Final = "volume-jobs"
 """The node can back up, restore, send and receive volumes. No task needs this; volume operations do."""
 
+RESTORE_POINTS: Final = "restore-points"
+"""The node runs the volume job POINT. No task needs this; a release leaves the volumes of other nodes uncovered."""
+
 IPV6_PORTS: Final = "ipv6-ports"
 """The node serves all its tasks' TCP and UDP ports on IPv6. No task needs this; the routing mesh uses it."""
 
