@@ -55,6 +55,7 @@ _ALL: Mapping[str, Lazy] = {
     "build": Lazy(".images.build:build", "Build an image from a Dockerfile"),
     "builder": Lazy(".images.build_cache:builder", "Manage builds and the build cache"),
     "volume": Lazy(".volumes.volume:volume", "Manage volumes, their backups and their moves"),
+    "data": Lazy(".volumes.data:data", "List and bring back saved data"),
     "inspect": Lazy(".inspect:inspect", "Return low-level information on objects"),
     "user": Lazy(".users.user:user", "Manage users and their keys"),
     "context": Lazy(".contexts.context:context", "Connect this machine to remote clusters, and choose one"),
@@ -117,7 +118,7 @@ _SHORTCUTS: Mapping[str, Lazy] = {
 
 _HEADINGS = (
     Heading("Everyday commands", "up down ps logs exec why dashboard init join"),
-    Heading("Applications", "compose stack service route volume network secret", more="config proxy"),
+    Heading("Applications", "compose stack service route volume data network secret", more="config proxy"),
     Heading(
         "Containers and images",
         "run build container image",

@@ -454,10 +454,10 @@ _RULES: Final = (
         "warning",
         "pyswarm_volume_diverged_copies > 0",
         "30m",
-        "A retained copy of volume {volume} may have writes that the volume lacks.",
+        "A saved copy of volume {volume} may have writes that the volume lacks.",
         _CLUSTER_VOLUMES,
         hold_seconds=1800,
-        resolution="Volume {name} no longer has a retained copy with other writes.",
+        resolution="Volume {name} no longer has a saved copy with other writes.",
     ),
     AlertRule(
         "PyswarmClusterBackupFailed",
@@ -548,7 +548,7 @@ _RULES: Final = (
         "",
         "",
         "Files were set aside on node {node}: {what}.",
-        "pyswarm volume kept ls --filter service={service}",
+        "pyswarm data ls",
         hold_seconds=30,  # a private copy that becomes a volume is kept for a moment
         resolution="No files of service {name} are set aside any more.",
     ),

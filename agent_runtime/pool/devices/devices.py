@@ -85,7 +85,7 @@ class Devices:
         if (free_bytes := (await self.on_disk("measure a volume", shutil.disk_usage, root)).free) < needed_bytes:
             raise ResourceExhausted(
                 f"not enough space within limit-bytes of volume {volume.name}, which with `standby: sync` includes "
-                f"snapshots and retained copies: {human.size(needed_bytes)} needed, {human.size(free_bytes)} free",
+                f"snapshots and saved copies: {human.size(needed_bytes)} needed, {human.size(free_bytes)} free",
                 remedy=f"Raise it with `pyswarm volume update {volume.name} --limit-bytes SIZE`.",
             )
 

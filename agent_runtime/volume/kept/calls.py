@@ -30,7 +30,7 @@ async def list_sets(store: KeptFiles, request: pb.ListKeptFilesRequest) -> KeptF
 async def read_set(store: KeptFiles, request: pb.KeptFilesRequest) -> AsyncGenerator[pb.ArchiveChunk, None]:
     await _check_exists(store, request)
     with (
-        disk_errors(f"read the kept files {request.id}", store.root),
+        disk_errors(f"read the saved files {request.id}", store.root),
         directory_descriptor(store.files_of(request.id)) as files,
         closing(rechunked(pack(files, "."), _CHUNK_BYTES)) as chunks,
     ):
@@ -41,16 +41,16 @@ async def read_set(store: KeptFiles, request: pb.KeptFilesRequest) -> AsyncGener
 
 async def remove_set(store: KeptFiles, request: pb.KeptFilesRequest) -> None:
     await _check_exists(store, request)
-    with disk_errors(f"remove the kept files {request.id}", store.root):
+    with disk_errors(f"remove the saved files {request.id}", store.root):
         await run_to_completion(partial(store.remove, request.id), takes_long=True)
 
 
 async def _all(store: KeptFiles) -> list[KeptSet]:
-    with disk_errors("list the kept files", store.root):
+    with disk_errors("list the saved files", store.root):
         return await asyncio.to_thread(store.all)
 
 
 async def _check_exists(store: KeptFiles, request: pb.KeptFilesRequest) -> None:
     sets = {(kept.id, kept.origin.stack, kept.origin.service) for kept in await _all(store)}
     if (request.id, request.stack, request.service) not in sets:
-        raise NotFound(f"no such kept files: {request.id}", remedy="`pyswarm volume kept ls` lists them.")
+        raise NotFound(f"no such saved files: {request.id}", remedy="`pyswarm data ls` lists them.")

@@ -112,7 +112,7 @@ class KeptFiles:
         """Expiry and a full disk are left to the disk policy (`disk/policy.py`)."""
         disk = os.statvfs(self.root)
         for kept in sets_over_quota(self.all(), disk_bytes=disk.f_blocks * disk.f_frsize):
-            log.info("deleting kept files early to bound their disk use", id=kept.id, mount=kept.mount)
+            log.info("deleting saved files early to bound their disk use", id=kept.id, mount=kept.mount)
             self.remove(kept.id)
 
     def all(self) -> list[KeptSet]:
@@ -143,7 +143,7 @@ class KeptFiles:
         try:
             kept = msgspec.json.decode((directory / _RECORD).read_bytes(), type=KeptSet)
         except (FileNotFoundError, NotADirectoryError, msgspec.DecodeError) as error:
-            log.warning("ignoring kept files without a valid record", path=directory, error=error)
+            log.warning("ignoring saved files without a valid record", path=directory, error=error)
         return self._records.setdefault(directory.name, kept)
 
     def _temporary_path(self) -> Path:

@@ -256,7 +256,7 @@ def _open_kept(keeper: Keeper, undone: undo.Undone, cleanup: ExitStack) -> tuple
         try:
             roots[kept_id] = close_with(cleanup, keeper.open(kept_id))
         except FileNotFoundError:
-            log.warning("a rollback cannot restore kept files that this node does not have", id=kept_id)
+            log.warning("a rollback cannot restore saved files that this node does not have", id=kept_id)
     sources, versions = {}, {}
     for path, (kept_id, name) in kept.items():
         if kept_id in roots and (observed := files.observe(roots[kept_id], name)) and observed.version.is_mergeable:

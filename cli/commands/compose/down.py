@@ -101,7 +101,7 @@ class _Questions(NamedTuple):
 )
 @project_options
 @click.option(
-    "-v", "--volumes", is_flag=True, help="Also delete the project's volumes; of its folders, a copy is retained"
+    "-v", "--volumes", is_flag=True, help="Also delete the project's volumes; of its folders, a copy is saved"
 )
 @click.option(
     "--rmi",
@@ -238,7 +238,7 @@ async def _remove_targets(client: ControlClient, removal: _Removal, targets: _Ta
 
     may_have_kept_files = targets.volumes or any(has_writable_folder(spec.task_template) for spec in targets.specs)
     if removal.volumes and may_have_kept_files:
-        click.echo(f"Any kept files stay until they expire: `pyswarm volume kept ls --filter stack={stack}`.")
+        click.echo(f"Any saved files stay until they expire: `pyswarm data ls {stack}`.")
 
     deleted = [volume for volume in targets.volumes if _is_deleted(volume, removal, targets)]
     await _remove_volumes(client, stack, deleted, targets.declared)
@@ -376,8 +376,8 @@ async def _remove_volumes(
         else:
             click.echo(f"Deleted {_describe(result.volume)}")
         if result.copy_id:
-            command = escape_line(restore_command(result.volume.name, result.copy_id[:SHORT_ID]))
-            click.echo(f"  A copy is retained for up to {COPY_DAYS} days. To bring it back: {command}")
+            command = escape_line(restore_command(result.copy_id[:SHORT_ID]))
+            click.echo(f"  A copy is saved for up to {COPY_DAYS} days. To bring it back: {command}")
         echo_warnings([result.note] if result.note else [])
     if problems:
         raise FailedPrecondition("\n".join(problems), remedy="Run the command again when the cause is fixed.")

@@ -116,19 +116,21 @@ def _native_nodes(nodes: Sequence[Node]) -> list[Node]:
 
 
 def fail_if_incomplete(results: NodeResults) -> None:
+    remedy = "`pyswarm node ls` shows their status and version. `--filter node=NODE` selects nodes."
+    fail_for_nodes(results.failures, answered=len(results.reports), remedy=remedy)
+
+
+def fail_for_nodes(failures: Sequence[tuple[Node, SwarmError]], *, answered: int, remedy: str) -> None:
     """Print the first few causes, then raise an error that names every node without an answer."""
-    if not results.failures:
+    if not failures:
         return
     causes = [
         SwarmError(f"cannot query {node_name(node)}: {error.message}", remedy=error.remedy)
-        for node, error in results.failures[:_MAX_CAUSES]
+        for node, error in failures[:_MAX_CAUSES]
     ]
-    failed, total = len(results.failures), len(results.failures) + len(results.reports)
-    names = ", ".join(node_name(node) for node, _ in results.failures)
-    summary = Unavailable(
-        f"the list is incomplete: it lacks {failed} of {total} nodes ({names})",
-        remedy="`pyswarm node ls` shows their status and version. `--filter node=NODE` selects nodes.",
-    )
+    failed, total = len(failures), len(failures) + answered
+    names = ", ".join(node_name(node) for node, _ in failures)
+    summary = Unavailable(f"the list is incomplete: it lacks {failed} of {total} nodes ({names})", remedy=remedy)
     echo_each_failure([*causes, summary])
 
 

@@ -23,7 +23,7 @@ from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.model.volumes import Backup
 
 
-@click.command(cls=Command, help="List a volume's snapshots, backups and retained copies.")
+@click.command(cls=Command, help="List a volume's snapshots, backups and saved copies.")
 @node_option
 @format_option
 @no_trunc_option
@@ -42,7 +42,7 @@ def history(settings: Settings, node: str, format_: str, no_trunc: bool, quiet: 
         echo_warnings([report.backup_problem])
 
 
-@click.command(cls=Command, help="Delete a snapshot or a retained copy.")
+@click.command(cls=Command, help="Delete a snapshot or a saved copy.")
 @node_option
 @yes_option
 @click.argument("name", metavar="VOLUME")
@@ -53,7 +53,7 @@ def discard(settings: Settings, node: str, yes: bool, name: str, id: str) -> Non
     volume = report.volume
     copy = select_history_entry(volume, id) if id else None
     if copy is None:
-        kinds = "snapshot or retained copy" if volume.cluster else "retained copy"
+        kinds = "snapshot or saved copy" if volume.cluster else "saved copy"
         raise NotFound(f'volume {name} has no {kinds} "{id}"', remedy=f"`pyswarm volume history {name}` lists them.")
     if isinstance(copy, Backup):
         raise InvalidArgument(

@@ -51,7 +51,7 @@ class _Located(NamedTuple):
 kept = CommandGroup("kept", help="Manage the files that deploys have replaced or tasks have left.")
 
 
-@kept.command("ls", help="List kept files. The filters are stack, service, node and reason.")
+@kept.command("ls", help="List saved files. The filters are stack, service, node and reason.")
 @filter_option
 @format_option
 @quiet_option
@@ -68,7 +68,7 @@ def list_kept(settings: Settings, filters: Sequence[str], format_: str, quiet: b
 
 @kept.command(
     "cp",
-    help="Copy kept files into a new or empty directory on this machine. The default is kept-ID. With - as the "
+    help="Copy saved files into a new or empty directory on this machine. The default is kept-ID. With - as the "
     "directory, write a tar archive to standard output.",
 )
 @click.argument("id", metavar="ID")
@@ -93,7 +93,7 @@ def copy_kept(settings: Settings, id: str, directory: str) -> None:
         echo_stderr("That is inside a git repository. The files may hold secrets: remove them before `git add`.")
 
 
-@kept.command("rm", help="Remove kept files.")
+@kept.command("rm", help="Remove saved files.")
 @yes_option
 @click.argument("ids", metavar="ID...", nargs=-1, required=True)
 @pass_settings
@@ -101,7 +101,14 @@ def remove_kept(settings: Settings, yes: bool, ids: Sequence[str]) -> None:
     by_id = {located.files.id: located for located in _find(settings, ids)}
     lines = (escape_line(f"  {id}: {describe_paths(each.files)} of {each.files.service}") for id, each in by_id.items())
     confirm("\n".join(("This permanently deletes:", *lines)), yes=yes)
+    _remove(settings, by_id)
 
+
+def remove_sets(settings: Settings, ids: Sequence[str]) -> None:
+    _remove(settings, {located.files.id: located for located in _find(settings, ids)})
+
+
+def _remove(settings: Settings, by_id: dict[str, _Located]) -> None:
     async def remove(relay: RelayClient, id: str) -> None:
         async with relay.open(RelayRequest(remove_kept_files=by_id[id].request)) as stream:
             await stream.wait()
@@ -123,9 +130,7 @@ def _find(settings: Settings, ids: Sequence[str]) -> list[_Located]:
     if missing := [id for id in ids if id not in by_id]:
         silent = ", ".join(node_name(node) for node, _ in results.failures)
         advice = f" They may be on a node that did not answer: {silent}." if silent else ""
-        raise NotFound(
-            f"no such kept files: {', '.join(missing)}", remedy=f"`pyswarm volume kept ls` lists them.{advice}"
-        )
+        raise NotFound(f"no such saved files: {', '.join(missing)}", remedy=f"`pyswarm data ls` lists them.{advice}")
     return [by_id[id] for id in ids]
 
 

@@ -50,7 +50,7 @@ EXPLAINED_SERVICES_MAX: Final = 20
 @click.command(
     cls=Command,
     help=(
-        "Restore a volume from a backup, snapshot or retained copy. ID is an id or a label from `volume history` "
+        "Restore a volume from a backup, snapshot or saved copy. ID is an id or a label from `volume history` "
         "(default: the latest backup). Volumes that tasks mount together are restored together, from the same "
         "moment. The data that is replaced is kept until `volume discard`."
     ),

@@ -30,7 +30,7 @@ _VOLUME_COLUMNS: Final = (
     Column("Standby", "labeled"),
     Column("Last backup", "labeled"),
     Column("Target", "labeled"),
-    Column("Retained copies", "labeled"),
+    Column("Saved copies", "labeled"),
     Column("Details", "wide muted"),
 )
 _TARGET_COLUMNS: Final = (

@@ -46,7 +46,7 @@ class Conversion(Struct, frozen=True):
         return (
             f"service {self.spec.name} has a private copy of {', '.join(self.targets)}. It restarts once more, to move "
             "that into a volume with what its task has written. If the volume is on another node, those files are "
-            "kept instead: see `pyswarm volume kept ls`"
+            "kept instead: see `pyswarm data ls`"
         )
 
 

@@ -134,17 +134,17 @@ def _previous_files_line(kept: KeptFileSet) -> str:
     files = f"{describe_paths(kept)} of {kept.service}:{kept.target}"
     if kept.reason != SHIPPED:  # after an undo, this tells the failed version from the one before it
         files += f" (in place for {human_duration(kept.run_seconds).lower()})"
-    return escape_line(f"Kept the previous {files}: pyswarm volume kept cp {kept.id}")
+    return escape_line(f"Kept the previous {files}: pyswarm data restore {kept.id}")
 
 
 def _describe_sets(sets: Sequence[KeptFileSet]) -> list[str]:
     warnings = [
         f"{escape_line(describe_kept(kept))}. To fetch the files within {RETENTION_DAYS} days: "
-        f"pyswarm volume kept cp {escape_line(kept.id)}"
+        f"pyswarm data restore {escape_line(kept.id)}"
         for kept in sets[:_SETS_MAX]
     ]
     if len(sets) > _SETS_MAX:
-        warnings.append(f"{len(sets) - _SETS_MAX} more sets of files were kept: `pyswarm volume kept ls` lists them")
+        warnings.append(f"{len(sets) - _SETS_MAX} more sets of files were saved: `pyswarm data ls` lists them")
     return warnings
 
 
@@ -169,7 +169,7 @@ async def _unrestored_folders(client: ControlClient, before: TaskList, after: Ta
 
     return [
         f"the files in {escape_line(place)} were not changed back, because the previous version sent none there. "
-        "Correct them in your folder, with any kept files that you need, and run `pyswarm up`."
+        "Correct them in your folder, with any saved files that you need, and run `pyswarm up`."
         for place in sorted(places)
     ]
 
@@ -228,4 +228,4 @@ async def _query(client: ControlClient, node_ids: Collection[str]) -> tuple[list
 
 
 def _failure_warnings(cause: str) -> list[str]:
-    return [f"failed to check for kept files ({cause}): `pyswarm volume kept ls` lists them"] if cause else []
+    return [f"failed to check for saved files ({cause}): `pyswarm data ls` lists them"] if cause else []

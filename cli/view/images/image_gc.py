@@ -55,8 +55,8 @@ def gc_note(plan: GcPlan) -> str:
     retained = [
         ("Ended tasks, with the images that only they use", plan.ended_task_bytes, _HISTORY_REMEDY),
         ("Containers' logs", plan.log_bytes, "The log options max-size and max-file limit them."),
-        ("Retained copies of volumes", plan.retained_copy_bytes, "`pyswarm doctor` on a manager lists them."),
-        ("Kept files", plan.kept_file_bytes, "`pyswarm volume kept ls` lists them."),
+        ("Saved copies of volumes", plan.retained_copy_bytes, "`pyswarm doctor` on a manager lists them."),
+        ("Saved files", plan.kept_file_bytes, "`pyswarm data ls` lists them."),
     ]
     lines = [f"  {name}: {size(count)}. {remedy}" for name, count, remedy in retained if count >= _NOTEWORTHY_BYTES]
     return "\n".join([note, "`--safe` leaves these:", *lines]) if lines else note

@@ -13,5 +13,5 @@ def moved_files_notice(listing: TaskList, moved: Iterable[Task]) -> str:
     """Return "" if none of the `moved` tasks keeps files. They are from `listing`."""
     service_ids = {task.service_id for task in moved if has_had_files(task)}
     names = sorted(service.spec.name for service in listing.services.values() if service.id in service_ids)
-    notice = "Moved containers start without their files outside volumes, which become kept files:"
+    notice = "Moved containers start without their files outside volumes, which become saved files:"
     return escape_line(f"{notice} {group_nodes_text(names)}") if names else ""

@@ -152,21 +152,19 @@ def failover_notice(info: ClusterVolumeInfo, *, is_node_lost: bool = True) -> st
         )
     if not standby:
         remedies = (item.remedy for item in status.problems if item.kind in (*UNUSABLE_STATES, "pool"))
-        history = f"`pyswarm volume history {name}` lists its backups and retained copies."
+        history = f"`pyswarm volume history {name}` lists its backups and saved copies."
         raise FailedPrecondition(f"volume {name} has no standby", remedy=next(remedies, history))
     names, device = ", ".join(status.set or [name]), info.cluster.device
     if status.is_failover_lossless:
         return escape_line(f"This fails over {names} to {standby}, which was in sync.")
     if device is not None and standby == node:
-        fate = (
-            "keeps its standby's data as a diverged copy" if status.keeps_standby_copy else "deletes its standby's data"
-        )
+        fate = "keeps its standby's data as a saved copy" if status.keeps_standby_copy else "deletes its standby's data"
         loss = f"If the disk of {node} had failed before it restarted, only the standby has the writes since then."
         return escape_line(f"This continues {names} on {node}, and {fate}. {loss}")
     if device is not None and device.is_in_sync:
         loss = f"{standby} was in sync, but cannot confirm that it has every write. The other node's data is kept."
     elif device is not None:
-        loss = f"All writes that {standby} has missed will be lost. The other node's data is kept as a diverged copy."
+        loss = f"All writes that {standby} has missed will be lost. The other node's data is kept as a saved copy."
         if device.paired_at < info.cluster.replicated_at and not device.is_unconfirmed:
             loss = f"The standby was last in sync at {utc_time(info.cluster.replicated_at)}. {loss}"
         else:
@@ -181,7 +179,7 @@ def failover_notice(info: ClusterVolumeInfo, *, is_node_lost: bool = True) -> st
     if is_node_lost:  # otherwise only its pool has failed, and the managers stop the task
         lines += (
             f"Make sure that {node} is off: if it is only unreachable, its task may still accept writes.",
-            f"If {node} returns with its data, that is kept as a diverged copy.",
+            f"If {node} returns with its data, that is kept as a saved copy.",
         )
     return "\n".join(map(escape_line, lines))
 
@@ -211,7 +209,7 @@ def removal_notice(info: ClusterVolumeInfo, *, now: float) -> str:
     if cluster is None or cluster.is_removing or info.status.services or not (cluster.epoch or volume.copies):
         return ""
     amount = f" ({size(info.status.used_bytes)})" if info.status.used_bytes else ""
-    extras = {"standby": cluster.standby_node_id, "snapshots": cluster.snapshots, "retained copies": volume.copies}
+    extras = {"standby": cluster.standby_node_id, "snapshots": cluster.snapshots, "saved copies": volume.copies}
     parts = ", ".join([f"data{amount}", *(name for name, present in extras.items() if present)])
     notice = f"removing cluster volume {volume.name} permanently deletes its {parts}."
     if not volume.backups:

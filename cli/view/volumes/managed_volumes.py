@@ -105,7 +105,7 @@ def select_volume(reports: Sequence[VolumeReport], name: str, *, node: str) -> V
         return matching[0]
     if not by_name:
         raise NotFound(
-            f"the managers have no record of backups or retained copies of a volume {name}",
+            f"the managers have no record of backups or saved copies of a volume {name}",
             remedy=f"If it was removed, its backups remain: `pyswarm volume target browse TARGET {name}` lists them, "
             f"and `pyswarm volume target restore TARGET {name}` restores the latest. Otherwise check the name with "
             "`pyswarm volume ls --nodes`.",

@@ -142,7 +142,7 @@ def retained_copy_lines(operation: VolumeOperation, report: VolumeReport, nodes:
             lifetime = f" for {human_duration(copy.expires_at - copy.created_at)}" if copy.expires_at else ""
             yield (
                 f"The previous data of {name} on {hostname} is kept{lifetime}. "
-                f"To delete it: pyswarm volume discard {name} {copy.id[:SHORT_ID]}"
+                f"To delete it: pyswarm data rm {copy.id[:SHORT_ID]}"
             )
 
 
@@ -167,7 +167,7 @@ def restore_notice(plan: RestorePlan, *, to_node: str, now: float) -> Iterator[s
     entry = select_history_entry(report.volume, id) if id else None
     if isinstance(entry, VolumeCopy) and entry.expires_at and report.volume.cluster is None:
         yield f"This restores volume {name} from {source}."
-        yield "If the volume exists, its tasks are stopped for the switch, and its data is kept as a retained copy."
+        yield "If the volume exists, its tasks are stopped for the switch, and its data is kept as a saved copy."
         return
     if isinstance(entry, VolumeCopy) and entry.node_id != report.volume.node_id:
         to_node = to_node or entry.node_name  # a copy is restored on the node that has it
@@ -179,7 +179,7 @@ def restore_notice(plan: RestorePlan, *, to_node: str, now: float) -> Iterator[s
     else:
         destination = f" The restored volume will be on {to_node}." if to_node else ""
         yield f"This replaces the data of volume {name} on {node} with {source}.{destination}"
-        yield "Its tasks are stopped for the switch. The current data is kept as a retained copy."
+        yield "Its tasks are stopped for the switch. The current data is kept as a saved copy."
         # The managers refuse such a restore only after a task has reported that the data is gone, so warn here.
         if not id and (copy := _copy_newer_than_backups(report.volume)):
             yield (

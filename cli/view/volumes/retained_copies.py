@@ -32,7 +32,7 @@ def copies_notice(report: VolumeReport, *, now: float) -> CopiesNotice | None:
         return None
     name, total_bytes = report.volume.name, sum(copy.size_bytes for copy in copies)
     nodes = ", ".join(sorted({copy.node_name or copy.node_id for copy in copies}))
-    count = "a retained copy" if len(copies) == 1 else f"{len(copies)} retained copies"
+    count = "a saved copy" if len(copies) == 1 else f"{len(copies)} saved copies"
     message = f"volume {name} has {count} on {nodes}" + (f" ({size(total_bytes)})" if total_bytes else "")
     history = f"`pyswarm volume history {name}` lists the copies."
     if may_need_copies(report):

@@ -17,6 +17,6 @@ def is_folder_volume(name: str, *, stack: str) -> bool:
     return name.startswith(stack) and _NAME.fullmatch(name, len(stack)) is not None
 
 
-def restore_command(name: str, copy_id: str) -> str:
+def restore_command(copy_id: str) -> str:
     """It needs no confirmation, because a restore retains the data that it replaces."""
-    return f"pyswarm volume restore -y {name} {copy_id}"
+    return f"pyswarm data restore -y {copy_id}"

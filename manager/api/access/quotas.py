@@ -43,7 +43,7 @@ _SETTLED: Final = (UpdateState.UNSET, UpdateState.COMPLETED, UpdateState.ROLLBAC
 _ASK_FOR_LESS: Final = "Ask for less, remove something, or have an admin raise the quota with `pyswarm user update`."
 FREE_DISK: Final = (
     "Have an admin raise the quota with `pyswarm user update`, or delete files that you no longer need and wait for "
-    "the next measurement. Volumes (`pyswarm volume ls --nodes`), kept files (`pyswarm volume kept ls`), and the "
+    "the next measurement. Volumes (`pyswarm volume ls --nodes`), saved files (`pyswarm data ls`), and the "
     "layers and logs of running and ended tasks all count."
 )
 _APPLY_DEFAULTS: Final = (

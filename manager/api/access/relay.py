@@ -79,15 +79,15 @@ def audit_action_of(request: pb.RelayRequest) -> str:
 def check_kept_files_permitted(rights: Rights, snapshot: Snapshot, request: KeptFilesRequest) -> None:
     """Raise SwarmError unless the caller may read and remove a service's kept files, as with `cp` in its tasks."""
     if not rights.has_kept_files(stack=request.stack, service=request.service):
-        raise NotFound(f"no such kept files: {request.id}", remedy="`pyswarm volume kept ls` lists them.")
+        raise NotFound(f"no such saved files: {request.id}", remedy="`pyswarm data ls` lists them.")
     if rights.role < UserRole.OPERATOR:
         raise PermissionDenied(
-            "copying or removing kept files needs the role operator", remedy="Ask an operator or an admin to do it."
+            "copying or removing saved files needs the role operator", remedy="Ask an operator or an admin to do it."
         )
     service = None if rights.is_admin else snapshot.service_by_name(request.service)
     if service is not None and next(ServiceRules(rights, snapshot).change_refusals(service), None) is not None:
         raise PermissionDenied(
-            f"only an admin may change service {request.service}, or copy or remove its kept files",
+            f"only an admin may change service {request.service}, or copy or remove its saved files",
             remedy="Ask an admin to do it.",
         )
 

@@ -91,7 +91,7 @@ def discarded_file_facts(tasks: Sequence[Task]) -> list[str]:
 
     task, files = max(writers, key=lambda writer: writer[0].status.timestamp)
     others = f" ({len(writers) - 1} more did so too)" if writers[1:] else ""
-    kept = "; its node keeps them for a time (`pyswarm volume kept ls`)" if files.is_kept else ""
+    kept = "; its node keeps them for a time (`pyswarm data ls`)" if files.is_kept else ""
     return [
         f"task {task.id[:12]} wrote files in an image mount, which no later task gets{others}: "
         f"{describe_written_files(files)}{kept}; for such files to stay in place, mount a volume on their directory"

@@ -44,7 +44,7 @@ _DETECTION_SECONDS = 60.0
 
 class SourceKind(Enum):
     STANDBY = "standby"
-    COPY = "retained copy"
+    COPY = "saved copy"
     BACKUP = "backup"
 
 
@@ -220,7 +220,7 @@ def _no_source_message(snapshot: Snapshot, volume: ManagedVolume) -> str:
         return f"The backups of volume {name} are in target {target}, which was removed. Create it again to use them."
     if any(copy.state is CopyState.RETAINED and not is_lost(snapshot.node(copy.node_id)) for copy in volume.copies):
         return f"Volume {name} has only copies of replaced or unknown data: `pyswarm volume history {name}` lists them."
-    return f"Volume {name} has no {'standby, ' if volume.cluster else ''}backup or retained copy to continue from."
+    return f"Volume {name} has no {'standby, ' if volume.cluster else ''}backup or saved copy to continue from."
 
 
 def _standby_source(snapshot: Snapshot, volume: ManagedVolume, standby_at: float | None) -> Iterator[DataSource]:

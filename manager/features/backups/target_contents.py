@@ -193,7 +193,7 @@ def _replaced_volume(snapshot: Snapshot, destination: RestoreDestination) -> Man
         state = "already exists" if volume.cluster else f"exists, or was removed, on node {volume.node_name}"
         raise AlreadyExists(
             f"a volume {volume.name} {state}",
-            remedy="Give --replace, which keeps any data that it has as a retained copy. Or restore beside it with "
+            remedy="Give --replace, which keeps any data that it has as a saved copy. Or restore beside it with "
             "--as NAME.",
         )
     others = [vol.name for vol in lookup.whole_set(snapshot, volume)[1:]]

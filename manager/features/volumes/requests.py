@@ -172,7 +172,7 @@ def discard(snapshot: Snapshot, volume: ManagedVolume, copy_id: str) -> Plan:
     snapshots = matching_snapshots(volume, copy_id)
     if not matches and not snapshots:
         raise NotFound(
-            f"volume {volume.name} has no {'snapshot or ' if volume.cluster else ''}retained copy {copy_id}",
+            f"volume {volume.name} has no {'snapshot or ' if volume.cluster else ''}saved copy {copy_id}",
             remedy=f"`pyswarm volume history {volume.name}` lists its copies. Backups expire only by --backup-keep.",
         )
     if (count := len(matches) + len(snapshots)) > 1:
@@ -208,7 +208,7 @@ def forget(snapshot: Snapshot, volume: ManagedVolume) -> Plan:
     lookup.check_idle(snapshot, name, volume.node_id)
     if volume.copies:
         raise FailedPrecondition(
-            f"volume {name} has retained copies: {', '.join(copy.id for copy in volume.copies)}",
+            f"volume {name} has saved copies: {', '.join(copy.id for copy in volume.copies)}",
             remedy=f"Delete each with `pyswarm volume discard {name} ID` first.",
         )
     has_node = snapshot.node(volume.node_id) is not None

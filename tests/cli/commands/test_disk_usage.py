@@ -100,7 +100,7 @@ def test_df_names_the_large_things_that_no_prune_removes(pyswarm: Any) -> None:
     lines = pyswarm.run("system", "df").err.partition("`--safe` leaves these:\n")[2].splitlines()
     assert [line.partition(". ")[0] for line in lines] == [
         "  Containers' logs: 30MB",
-        "  Retained copies of volumes: 2GB",
+        "  Saved copies of volumes: 2GB",
     ]
 
 

@@ -9,7 +9,7 @@ from lib.fakes.live_manager import LiveManager, live_manager
 from lib.specs.builders import a_node
 
 IMAGE = f"localhost:1/app:1@sha256:{'a' * 64}"
-NOTICE = "Moved containers start without their files outside volumes, which become kept files: shop_kept\n"
+NOTICE = "Moved containers start without their files outside volumes, which become saved files: shop_kept\n"
 
 
 @pytest.fixture

@@ -38,7 +38,7 @@ from pyswarm.proto.model.volumes import (
     VolumeOperation,
 )
 from pyswarm.proto.model.volumes import OperationPhase as Phase
-from pyswarm.proto.v1 import control_pb2_grpc, volumes_pb2_grpc
+from pyswarm.proto.v1 import control_pb2_grpc, node_storage_pb2, node_storage_pb2_grpc, volumes_pb2_grpc
 from pyswarm.proto.v1 import volumes_pb2 as pb
 from pyswarm.proto.v1.control_pb2 import Explanation
 
@@ -121,6 +121,16 @@ class ScriptedVolumes(volumes_pb2_grpc.VolumesServicer):
         return to_message(self.operation, pb.VolumeOperation)
 
 
+class ScriptedNodes(node_storage_pb2_grpc.NodeStorageServicer):
+    async def GetNodeStorage(self, request: Any, context: Any) -> Any:
+        if request.node_id == "silent":
+            raise FailedPrecondition("it is down")
+        report = node_storage_pb2.NodeStorageReport()
+        if request.node_id == "w1":
+            report.kept_files.sets.add(id="f11e5f11e5f1", stack="shop", service="shop_web", paths=["a.db"], count=1)
+        return report
+
+
 @pytest.fixture
 def node_control() -> FakeControl:
     """`volumes` serves it. The fixture `control` would take the socket for itself."""
@@ -136,6 +146,7 @@ def volumes(pyswarm: Any, node_control: FakeControl, monkeypatch: pytest.MonkeyP
         pyswarm.paths.manager_socket,
         lambda server: control_pb2_grpc.add_ControlServicer_to_server(control, server),
         lambda server: volumes_pb2_grpc.add_VolumesServicer_to_server(scripted, server),
+        lambda server: node_storage_pb2_grpc.add_NodeStorageServicer_to_server(ScriptedNodes(), server),
     ):
         yield scripted
 
@@ -152,7 +163,7 @@ def test_a_move_is_followed_through_an_election_and_names_the_retained_copy(pysw
     result = pyswarm.run("volume", "move", "shop_data", "--to", "w2")
     assert (result.status, result.out) == (0, "Moved shop_data (3MB) to w2.\n")
     assert result.err.count("shop_data: copying from") == 1
-    assert "pyswarm volume discard shop_data 7c1e7c1e7c1e\n" in result.err
+    assert "pyswarm data rm 7c1e7c1e7c1e\n" in result.err
 
 
 @pytest.mark.parametrize("desired", [TaskState.RUNNING, TaskState.SHUTDOWN], ids=["waiting", "stopping"])
@@ -172,7 +183,7 @@ def test_the_move_of_a_member_says_what_it_discards_and_what_it_waits_for(
     volumes.script = [Phase.STOPPING, Phase.STOPPING]
 
     error = pyswarm.run("volume", "move", "shop_data", "--to", "w2").err
-    assert "which become kept files: shop_db\n" in error
+    assert "which become saved files: shop_db\n" in error
     assert error.count("`pyswarm why shop_db` names") == (desired is TaskState.RUNNING)
 
 
@@ -221,7 +232,7 @@ def test_a_restore_needs_confirmation_unless_it_replaces_nothing(
 ):
     error = pyswarm.fails("volume", "restore", "shop_data", "4f1c")
     assert "replaces the data of volume shop_data on w1 with backup 4f1c4f1c4f1c" in error
-    assert "kept as a retained copy" in error
+    assert "kept as a saved copy" in error
     assert "Pass --yes" in error
     assert "The restored volume will be on w2." in pyswarm.fails("volume", "restore", "shop_data", "7c1e")
     assert "--as is empty" in pyswarm.fails("volume", "restore", "-y", "shop_data", "--as", "")
@@ -311,15 +322,35 @@ def test_history_lists_backups_and_copies_of_one_nodes_volume(pyswarm: Any, volu
     assert pyswarm.ok("volume", "history", "-q", "--node=w1", "shop_data") == "4f1c4f1c4f1c\n7c1e7c1e7c1e\n"
     row = json.loads(pyswarm.ok("volume", "history", "--format=json", "--node=w3", "shop_data"))
     assert (row["Type"], row["Location"], row["SizeBytes"]) == ("backup", "offsite", 3_000_000)
-    assert "no record of backups or retained copies" in pyswarm.fails("volume", "history", "other")
+    assert "no record of backups or saved copies" in pyswarm.fails("volume", "history", "other")
 
 
 def test_only_a_confirmed_copy_is_discarded(pyswarm: Any, volumes: ScriptedVolumes):
     assert "Pass --yes" in pyswarm.fails("volume", "discard", "shop_data", "7c")
     assert "is a backup" in pyswarm.fails("volume", "discard", "-y", "shop_data", "4f")
-    assert "no retained copy" in pyswarm.fails("volume", "discard", "-y", "shop_data", "")
+    assert "no saved copy" in pyswarm.fails("volume", "discard", "-y", "shop_data", "")
     pyswarm.ok("volume", "discard", "-y", "shop_data", "7c")
     assert [each.id for each in volumes.requests] == ["7c1e" * 6]
+
+
+def test_saved_data_is_restored_and_deleted_by_its_id_alone(pyswarm: Any, volumes: ScriptedVolumes):
+    listing = pyswarm.run("data", "ls", "-q", "shop")
+    assert (listing.out, listing.status) == ("4f1c4f1c4f1c\n7c1e7c1e7c1e\nf11e5f11e5f1\n", 1)
+    assert "lacks 1 of 3 nodes (silent)" in listing.err
+    assert "copies a.db in shop_web" in pyswarm.ok("data", "restore", "--dry-run", "f11e")
+    assert pyswarm.run("data", "ls", "-q", "wiki").out == ""
+
+    assert "Pass --yes" in pyswarm.fails("data", "restore", "7c1e7c1e7c1e")
+    assert "--as NEW_VOLUME" in pyswarm.fails("data", "restore", "-y", "7c1e7c1e7c1e", "folder")
+    assert "Pass --yes" in pyswarm.fails("data", "rm", "7c1e7c1e7c1e")
+    assert "is a backup" in pyswarm.fails("data", "rm", "-y", "7c1e7c1e7c1e", "4f1c4f1c4f1c")
+    assert "is empty" in pyswarm.fails("data", "rm", "-y", "")
+    assert "did not answer" in pyswarm.fails("data", "restore", "-y", "0000")
+    assert volumes.requests == []
+
+    pyswarm.ok("data", "restore", "-y", "7c1e7c1e7c1e")
+    pyswarm.ok("data", "rm", "-y", "7c1e7c1e7c1e")
+    assert [(each.volume.name, each.id) for each in volumes.requests] == [("shop_data", "7c1e" * 6)] * 2
 
 
 def test_update_sends_only_what_was_given(pyswarm: Any, volumes: ScriptedVolumes):

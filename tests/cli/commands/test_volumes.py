@@ -334,7 +334,7 @@ def test_discard_warns_if_the_copy_may_be_the_last_data(pyswarm: Any, monkeypatc
     monkeypatch.setattr(history, "find_volume", lambda *_, **__: Mock(volume=volume))
     monkeypatch.setattr(history, "may_need_copies", lambda _: may_be_needed)
     monkeypatch.setattr(history, "call", Mock())
-    assert "has no snapshot or retained copy" in pyswarm.fails("volume", "discard", "data", "other")
+    assert "has no snapshot or saved copy" in pyswarm.fails("volume", "discard", "data", "other")
     assert (history.KEEP_REMEDY in pyswarm.run("volume", "discard", "--yes", "data", "c1").err) == may_be_needed
 
 

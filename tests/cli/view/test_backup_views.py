@@ -30,7 +30,7 @@ def test_rows_have_their_own_nodes_backups_and_lost_volumes_stay_listed():
 
 def test_doctor_notes_retained_copies():
     (finding,) = copy_findings(TROUBLED_BACKUPS, now=NOW)
-    assert (finding.level, finding.message) == ("note", "volume shop_data has a retained copy on w2 (2MB)")
+    assert (finding.level, finding.message) == ("note", "volume shop_data has a saved copy on w2 (2MB)")
     assert finding.remedy
 
 

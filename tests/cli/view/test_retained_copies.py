@@ -32,7 +32,7 @@ def test_a_copy_is_a_note_at_first_and_a_warning_after_a_week(report: VolumeRepo
     assert old_copy_warnings([having(report, COPY)], now=NOW) == []
     assert [level for level, _ in levels_and_remedies(having(report, COPY, OLD))] == ["warning"]
     (warning,) = old_copy_warnings([having(report, COPY, OLD)], now=NOW)
-    assert "2 retained copies on w2 (4MB), the oldest from 8 days ago" in warning
+    assert "2 saved copies on w2 (4MB), the oldest from 8 days ago" in warning
     assert warning.index("volume history") < warning.index("volume discard")
 
 

@@ -131,7 +131,7 @@ def test_a_rollback_wins_and_keeps_and_reports_the_programs_version(developer: D
     result = developer.run("stack", "rollback", "-q", developer.name)
     assert project.files("/config") == FIRST | {"b.conf": "program", "own": "program"}
     assert project.kept() == [{"a.conf": "program", "added.conf": "program"}]
-    assert (result.returncode, "pyswarm volume kept" in result.stderr) == (0, True)
+    assert (result.returncode, "pyswarm data " in result.stderr) == (0, True)
 
 
 def test_a_deletion_on_one_side_and_an_edit_on_the_other_are_a_conflict(developer: Developer) -> None:
@@ -160,4 +160,4 @@ def test_a_file_that_the_program_writes_as_it_stops_is_kept_and_reported(develop
     result = developer.run("up")
     assert project.files("/config") == FIRST | {"a.conf": "author"}
     assert project.kept() == [{"a.conf": "at-exit"}]
-    assert (result.returncode, "pyswarm volume kept" in result.stderr) == (0, True)
+    assert (result.returncode, "pyswarm data " in result.stderr) == (0, True)

@@ -85,7 +85,7 @@ def test_up_carries_over_what_the_tasks_of_release_0_4_have_written(
     check(edited="second")
     # Files are not carried from one node to another.
     assert project.kept() == [{"remote.txt": "remote"}]
-    assert re.search(r"remote\.txt.*pyswarm volume kept cp", result.stderr)
+    assert re.search(r"remote\.txt.*pyswarm data restore", result.stderr)
     assert "is unchanged" in developer.ok("up")
     project.crash()
     check(edited="second")

@@ -118,7 +118,7 @@ def test_what_a_scope_leaves_on_disk_raises_an_alert_and_stops_its_growth(
 
     developer.ok("service", "exec", service, "dd", "if=/dev/zero", "of=/app/fill", "bs=1M", "count=120")
     await_excess(True)
-    assert "volume kept ls" in developer.fails(*update, "--storage-opt=size=48M")
+    assert "data ls" in developer.fails(*update, "--storage-opt=size=48M")
     developer.ok("service", "exec", service, "rm", "/app/fill")
     await_excess(False)
     assert "--quota-disk" in developer.fails(*update, "--log-driver=json-file", "--log-opt=max-size=100g")

@@ -50,7 +50,7 @@ def kept(developer: Developer) -> list[dict[str, Any]]:
 
 def fetch(developer: Developer, output: str) -> Path:
     """Follow the last command that `output` advises, and return the directory with the files."""
-    *_, words = re.findall(r"pyswarm (volume kept cp \w+)$", output, re.MULTILINE)
+    *_, words = re.findall(r"pyswarm (data restore \w+)$", output, re.MULTILINE)
     developer.ok(*words.split())
     return developer.folder / f"kept-{words.split()[-1]}"
 
@@ -89,7 +89,7 @@ def test_viewers_and_other_stacks_get_no_content(cluster: Cluster, developer: De
     other = Developer(cluster, tmp_path / "other", f"other{developer.name}")
     assert kept(other) == []
     assert developer.name not in other.ok("alerts")
-    assert "no such kept files" in other.fails("volume", "kept", "cp", files["ID"])
+    assert "no such saved files" in other.fails("volume", "kept", "cp", files["ID"])
 
     viewer = ("user", "create", f"viewer-{developer.name}", "--role=viewer", f"--stack={developer.name}")
     other.laptop.environment["PYSWARM_CREDENTIALS"] = cluster.pyswarm(*viewer, "--credentials").strip()

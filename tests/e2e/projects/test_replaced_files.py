@@ -22,10 +22,10 @@ def test_untracked_files_come_back_by_the_printed_commands_after_their_images_ar
     assert (result.returncode, "Warning" in result.stderr) == (0, False)
     rows = set(re.findall(r"(\w+) +files in \S+ +(.*) \(", result.stdout))
     assert rows == {("replace", "ro.env"), ("replace", "rw.env"), ("delete", "conf/key.pem")}
-    assert developer.run("stack", "rollback", "-q", developer.name).stderr.count("volume kept cp") == 3
+    assert developer.run("stack", "rollback", "-q", developer.name).stderr.count("data restore") == 3
     assert project.files("/app") == production
     developer.ok("down", "--rmi", "local")
-    for command in re.findall(r"pyswarm (volume kept cp \w+)", result.stderr):
+    for command in re.findall(r"pyswarm (data restore \w+)", result.stderr):
         developer.ok(*command.split())
     fetched = {file.name: file.read_text() for file in developer.folder.glob("kept-*/*")}
     assert fetched == {name.removeprefix("conf/"): text for name, text in production.items()}

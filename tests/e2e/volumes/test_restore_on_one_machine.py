@@ -64,7 +64,7 @@ def test_a_half_full_synchronous_volume_is_restored_in_place_and_then_on_one_mac
         wait_for(db=1)
         run("service exec db md5sum -c /data/sum")
         wait_for_standby()
-        (replaced_id,) = re.findall(r"volume discard pg (\w+)", output)
+        (replaced_id,) = re.findall(r"data rm (\w+)", output)
         run(f"volume restore --yes pg {replaced_id}")
         wait_for(db=1)
         assert "later" in run("service exec db cat /data/sum")

@@ -204,7 +204,7 @@ class Team:
     def _check_recovery(self, deploy: Deploy) -> Iterator[str]:
         """Run the printed commands in an empty directory, and look there for each file that was destroyed."""
         folder = self._empty_folder("rescue")
-        for words in _printed_commands(deploy.output, verb="volume kept cp"):
+        for words in _printed_commands(deploy.output, verb="data restore"):
             self._ok("rescue", *words)
         rescued = {(Path(path).name, content) for path, content in _read_files(folder).items()}
         for path, content in deploy.destroyed.items():

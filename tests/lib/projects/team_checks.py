@@ -106,7 +106,7 @@ def _only_edits_destroy(deploy: Deploy) -> Iterator[str]:
 
 
 def _plan_names_losses(deploy: Deploy) -> Iterator[str]:
-    lines = [line for line in deploy.output.splitlines() if "volume kept" not in line]
+    lines = [line for line in deploy.output.splitlines() if "pyswarm data " not in line]
     plan = "\n".join(line for line in lines if re.search("delet|replac|have changed", line, re.IGNORECASE))
     for path in sorted(deploy.destroyed.keys() - (deploy.previous.tracked & deploy.checkout.tracked)):
         if PurePosixPath(path).name not in plan and not re.search(r"\d+ more", plan):
@@ -114,8 +114,8 @@ def _plan_names_losses(deploy: Deploy) -> Iterator[str]:
 
 
 def _edits_are_quiet(deploy: Deploy) -> Iterator[str]:
-    if all(map(deploy.is_ordinary, deploy.destroyed)) and re.search("Warning.*volume kept", deploy.output):
-        yield "ordinary edits raised a warning about kept files"
+    if all(map(deploy.is_ordinary, deploy.destroyed)) and re.search("Warning.*pyswarm data ", deploy.output):
+        yield "ordinary edits raised a warning about saved files"
 
 
 def _umask_is_no_edit(deploy: Deploy) -> Iterator[str]:

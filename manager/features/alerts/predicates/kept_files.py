@@ -14,10 +14,10 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.v1.usage_pb2 import MISSING_REASON_PENDING
 
 _RULE: Final = "PyswarmFilesKept"
-_REMEDY: Final = "Copy what you need with `pyswarm volume kept cp ID`. `pyswarm volume kept rm ID` ends this alert."
+_REMEDY: Final = "Copy what you need with `pyswarm data restore ID`. `pyswarm data rm ID` ends this alert."
 _ABANDONED_REMEDY: Final = (
-    "Fetch them with `pyswarm volume kept cp ID`, mount a volume on their directory so that they stay, and put them "
-    "there with `pyswarm service cp`. `pyswarm volume kept rm ID` ends this alert."
+    "Fetch them with `pyswarm data restore ID`, mount a volume on their directory so that they stay, and put them "
+    "there with `pyswarm service cp`. `pyswarm data rm ID` ends this alert."
 )
 
 

@@ -214,7 +214,7 @@ def plan_restore(
     if not rights.is_admin and (request.new_name or request.to_node or not request.id):
         raise PermissionDenied(
             "only an admin may restore a backup, or use --as or --to",
-            remedy=f"Give only the ID of a retained copy: `pyswarm volume history {request.volume.name}` lists them.",
+            remedy=f"Give only the ID of a saved copy: `pyswarm volume history {request.volume.name}` lists them.",
         )
     volume = one_volume(snapshot, request.volume.name, request.volume.node)
     # The other volumes of the set need not be an operator's to restore.

@@ -285,7 +285,7 @@ def _diverged_data(snapshot: Snapshot, volume: ManagedVolume, pools: PoolReports
                 "diverged",
                 f"copy {copy.id} on node {copy.node_name} has diverged: it may have writes that the volume lacks",
                 f"Open it with `pyswarm volume restore {name} {copy.id} --as NEW`, "
-                f"or delete it with `pyswarm volume discard {name} {copy.id}`.",
+                f"or delete it with `pyswarm data rm {copy.id}`.",
             )
 
 

@@ -245,7 +245,7 @@ def _check_no_newer_copy(snapshot: Snapshot, volume: ManagedVolume, age_seconds:
             snapshot, volume, [source for source in sources if source.kind is not SourceKind.STANDBY]
         )
         raise FailedPrecondition(
-            f"the standby of volume {volume.name} is older than a retained copy, so a failover would use older data",
+            f"the standby of volume {volume.name} is older than a saved copy, so a failover would use older data",
             remedy=" ".join((*steps, "To fail over anyway, discard that copy first.")),
         )
 

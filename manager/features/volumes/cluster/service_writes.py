@@ -146,7 +146,7 @@ class _Deployment:
         for local in self._before.found_by(ManagedVolume, "volume", name):
             if local.copies or local.sealed_by or self._before.ids_by(VolumeOperation, "volume", name):
                 raise FailedPrecondition(
-                    f"volume {name} cannot be converted while it has retained copies or an operation in progress",
+                    f"volume {name} cannot be converted while it has saved copies or an operation in progress",
                     remedy=f"See `pyswarm volume history {name}`. Delete copies with `pyswarm volume discard`.",
                 )
             policy = local.policy

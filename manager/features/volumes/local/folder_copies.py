@@ -94,7 +94,7 @@ def expire_folder_copies(snapshot: Snapshot, *, now: float) -> Plan:
         expired = [replace(copy, state=CopyState.DISCARDING) for copy in volume.copies if copy.id in expired_ids]
         if expired and not _is_busy(snapshot, volume) and not _has_lost_data(snapshot, volume):
             changes.append(Update(with_copies(volume, *expired)))
-    return Plan(tuple(changes), why="retained copies of folders have expired")
+    return Plan(tuple(changes), why="saved copies of folders have expired")
 
 
 def _expired(volumes: Sequence[ManagedVolume], now: float) -> Iterator[VolumeCopy]:

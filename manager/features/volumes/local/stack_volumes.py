@@ -106,8 +106,7 @@ def remaining_data(snapshot: Snapshot, name: str, node_id: str) -> str:
     is_folder = any(is_folder_volume(name, stack=stack) for stack in owning_stacks(snapshot, name))
     who = "you run" if is_folder else "an admin runs"
     notes += [
-        f"a retained copy of volume {name} on node {copy.node_name} stays until {who} "
-        f"`pyswarm volume discard {name} {copy.id}`"
+        f"a saved copy of volume {name} on node {copy.node_name} stays until {who} `pyswarm data rm {copy.id}`"
         for copy in copies
     ]
     return "; ".join(notes)

@@ -103,7 +103,7 @@ def _latest_backup(snapshot: Snapshot, volume: ManagedVolume) -> Origin:
     if not _may_be_outdated(snapshot, volume):
         raise FailedPrecondition(
             f"volume {volume.name} has no backups since it was created",
-            remedy=f"`pyswarm volume history {volume.name}` lists its retained copies; restore one by its ID. "
+            remedy=f"`pyswarm volume history {volume.name}` lists its saved copies; restore one by its ID. "
             f"`pyswarm volume target browse TARGET {volume.name}` lists the backups of earlier volumes of this name.",
         )
     return Origin(target=lookup.one_target(snapshot, volume.policy.target).id)
@@ -128,7 +128,7 @@ def _named_origin(snapshot: Snapshot, volume: ManagedVolume, id: str) -> Origin:
     if _SNAPSHOT_ID.fullmatch(id) and _may_be_outdated(snapshot, volume):
         return Origin(id, lookup.one_target(snapshot, lookup.target_name_of(snapshot, volume)).id)
     raise NotFound(
-        f"volume {volume.name} has no backup{', snapshot' if volume.cluster else ''} or retained copy {id}",
+        f"volume {volume.name} has no backup{', snapshot' if volume.cluster else ''} or saved copy {id}",
         remedy=f"`pyswarm volume history {volume.name}` lists them.",
     )
 

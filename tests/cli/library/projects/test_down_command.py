@@ -204,7 +204,7 @@ def test_a_name_alone_ignores_the_file_in_the_current_folder(pyswarm: Any, shop:
 def test_images_go_only_with_rmi_and_seeds_also_with_the_volumes(pyswarm: Any, shop: Shop, flag, are_limited) -> None:
     output = pyswarm.ok("down", flag)
     assert [not call.kwargs["only"]("shop_db") for call in down.remove_stack_images.call_args_list] == are_limited
-    assert ("kept files stay" in output, "shop_data" in shop.volumes) == (flag == "--volumes", flag != "--volumes")
+    assert ("saved files stay" in output, "shop_data" in shop.volumes) == (flag == "--volumes", flag != "--volumes")
 
 
 def test_a_project_without_data_gets_no_note_about_it(pyswarm: Any, cluster: Shop) -> None:
@@ -257,7 +257,7 @@ def test_what_stays_despite_the_volumes_flag_is_named(pyswarm: Any, shop: Shop, 
         monkeypatch.setattr(down, name, Mock(return_value=value))
     assert pyswarm.run("down", "--dry-run").err == ""
     result = pyswarm.run("down", "--volumes")
-    assert ("volume media is not deleted" in result.err, "kept files stay" in result.out) == (True, True)
+    assert ("volume media is not deleted" in result.err, "saved files stay" in result.out) == (True, True)
 
 
 @pytest.mark.parametrize("commands", [["down -v"], ["down --name shop -v"], ["down", "down -v"]])
@@ -267,7 +267,7 @@ def test_a_script_gets_a_fresh_start_and_a_copy_of_each_folder(pyswarm: Any, gal
     ((id, name),) = gallery.copies.items()
     assert (name, gallery.recorded_copies) == (UPLOADS, {id: 7})
     assert {UPLOADS, "shop_data"}.isdisjoint({*gallery.volumes, *gallery.expected_volumes})
-    assert output.count("volume restore") == output.count(f"pyswarm volume restore -y {UPLOADS} {id[:12]}\n") == 1
+    assert output.count("data restore") == output.count(f"pyswarm data restore -y {id[:12]}\n") == 1
 
 
 @pytest.mark.parametrize(

@@ -326,7 +326,7 @@ def test_each_containers_logs_count_beyond_their_default_size(driver: str, optio
 @pytest.mark.parametrize(
     ("quota", "measured", "message"),
     [
-        ({"disk_bytes": 96}, 700, "700B used, 32B more requested, 96B allowed.*volume kept ls"),
+        ({"disk_bytes": 96}, 700, "700B used, 32B more requested, 96B allowed.*data ls"),
         ({"disk_bytes": 700}, 700, ""),
         ({"disk_bytes": 48}, 0, "32B used.*Ask for less"),
         ({"disk_bytes": 16}, 20, "32B used"),

@@ -38,7 +38,7 @@ def test_the_node_is_named_with_remedies_with_and_without_the_data():
     assert [group.nodes for group in explanation.groups] == [(data_node,)]
     bring_back, restore, without = explanation.remedies
     assert (bring_back, without) == (f"Bring node {data_node} back: no write is lost then.", WITHOUT)
-    assert restore == "Volume data has no backup or retained copy to continue from."
+    assert restore == "Volume data has no backup or saved copy to continue from."
     (waiting,) = [task for task in world.tasks("db") if task.is_live]
     assert why(world, waiting.id).remedies == explanation.remedies
 
@@ -85,8 +85,8 @@ def test_every_volume_on_a_lost_node_gets_its_own_advice():
     world.settle()
     assert why(world, "db").remedies == (
         f"Bring node {task.node_id} back: no write is lost then.",
-        "Volume cache has no backup or retained copy to continue from.",
-        "Volume data has no backup or retained copy to continue from.",
+        "Volume cache has no backup or saved copy to continue from.",
+        "Volume data has no backup or saved copy to continue from.",
         WITHOUT,
     )
 

@@ -221,7 +221,7 @@ def test_a_volume_that_another_volumes_restore_reads_is_not_removed() -> None:
         (LOCAL, DATABASE_WITH_DATA, ""),
         (in_pool(), [], "cannot exist without its record"),
         (LOCAL, [MOVE], "is in progress"),
-        (replace(LOCAL, copies=(COPY,)), [], "has retained copies"),
+        (replace(LOCAL, copies=(COPY,)), [], "has saved copies"),
         (replace(LOCAL, sealed_by="op"), [], "usable again"),
         (replace(LOCAL, sealed_by="op", node_id="removed"), [], ""),
         (replace(LOCAL, policy=BackupPolicy(is_from_labels=True)), [], "has the label"),
@@ -242,7 +242,7 @@ def test_a_volume_without_a_record_cannot_be_forgotten() -> None:
 
 @pytest.mark.parametrize(
     ("id", "message"),
-    [("old", ""), ("lost", ""), ("", "has no retained copy"), ("o", "ambiguous"), ("out", "has yet to take")],
+    [("old", ""), ("lost", ""), ("", "has no saved copy"), ("o", "ambiguous"), ("out", "has yet to take")],
 )
 def test_a_discard_takes_exactly_one_copy_that_is_out_of_use(id: str, message: str) -> None:
     retiring = replace(COPY, id="out", state=CopyState.RETIRING)
@@ -321,7 +321,7 @@ def test_a_newer_copy_stops_a_failover_and_a_newer_backup_does_not(monkeypatch, 
         DataSource(SourceKind.STANDBY, NOW - 100, "use the standby"),
     ]
     monkeypatch.setattr(cluster_requests, "data_sources", lambda *_, **__: sources)
-    with refusal("older than a retained copy" * (kind is SourceKind.COPY)) as refused:
+    with refusal("older than a saved copy" * (kind is SourceKind.COPY)) as refused:
         cluster_requests._check_no_newer_copy(snapshot_of(in_pool(), down="n1"), in_pool(), 100, NOW)
     assert not refused or "use the standby" not in refused.value.remedy.lower()
 
@@ -342,7 +342,7 @@ def test_only_a_discard_looks_for_the_retained_copy_of_an_interrupted_restore(ac
 
 
 def test_a_cluster_volume_has_snapshots_to_discard_and_no_name_on_a_node() -> None:
-    with refusal("has no snapshot or retained copy"):
+    with refusal("has no snapshot or saved copy"):
         requests.discard(snapshot_of(in_pool()), in_pool(), "other")
     conflict = transitions.destination_conflict(snapshot_of(in_pool(), replace(LOCAL, id="v2", node_id="n2")), MOVE)
     assert "another volume" not in str(conflict)

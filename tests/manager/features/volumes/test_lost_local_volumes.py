@@ -130,7 +130,7 @@ def test_a_volume_without_a_backup_is_listed_while_its_node_is_down_and_no_resto
     world.settle()
     assert problems(world)["pg"].kind == "unavailable"
     for advice in (problems(world)["pg"].remedy, why(world), *world.warnings(mounting(LOCAL))):
-        assert "Volume pg has no backup or retained copy" in advice
+        assert "Volume pg has no backup or saved copy" in advice
         assert "volume restore" not in advice
 
 
@@ -156,7 +156,7 @@ def test_the_copy_that_a_move_left_on_a_drained_node_comes_before_the_backup():
     world.kill("n1")
     world.settle()
     volume, options = one_volume(world.snapshot, "pg", ""), {"now": world.clock.now(), "new_id": world.new_id}
-    with pytest.raises(FailedPrecondition, match="has a retained copy") as refused:
+    with pytest.raises(FailedPrecondition, match="has a saved copy") as refused:
         restore(world.snapshot, volume, **options)
     for advice in (refused.value.remedy, why(world), problems(world)["pg"].remedy):
         assert advice.split("`")[1:4:2] == ["pyswarm volume restore pg c1", "pyswarm volume restore pg 0badc0de"]

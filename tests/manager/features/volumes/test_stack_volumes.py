@@ -98,7 +98,7 @@ def test_a_moved_stack_starts_afresh_on_any_node_and_keeps_its_retained_copy():
     world.apply([Update(replace(record, copies=(VolumeCopy("c1", node_id="n1", node_name="n1"),)))])
     take_down(world, "shop")
     assert listed(world) == [("shop_data", "n2"), ("shop_log", "n2")]
-    assert "pyswarm volume discard shop_data c1" in remaining_data(world.snapshot, "shop_data", "n2")
+    assert "pyswarm data rm c1" in remaining_data(world.snapshot, "shop_data", "n2")
     with pytest.raises(PermissionDenied):
         authorize(operator_of("bank"), world.snapshot, forget_volume(world.snapshot, "shop_log", "n2").changes)
 

@@ -161,7 +161,7 @@ def test_no_restore_is_advised_without_a_backup():
     world.steps()
     for advice in (*all_advice(world), refusal(world, fail_over, pools=world.reports)):
         assert advice.startswith("Bring node n1 back")
-        assert "has no standby, backup or retained copy" in advice
+        assert "has no standby, backup or saved copy" in advice
         assert "volume restore" not in advice
 
 

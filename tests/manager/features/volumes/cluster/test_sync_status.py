@@ -222,7 +222,7 @@ def test_why_says_what_prevents_a_failover():
     [
         ("n1", "", "This fails over pg to n2, which was in sync."),
         ("n1", "n2", "n2 was in sync, but cannot confirm that it has every write."),
-        ("n2", "n1", "This continues pg on n1, and keeps its standby's data as a diverged copy."),
+        ("n2", "n1", "This continues pg on n1, and keeps its standby's data as a saved copy."),
     ],
 )
 def test_a_failover_says_what_it_may_lose(down: str, restarted: str, notice: str):
