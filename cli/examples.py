@@ -58,6 +58,7 @@ EXAMPLES: Mapping[str, str] = {
     "service ls": "pyswarm service ls --filter name=web",
     "service ps": "pyswarm service ps --no-trunc web",
     "service rebalance": "pyswarm service rebalance --dry-run",
+    "service restart": "pyswarm service restart web",
     "service rm": "pyswarm service rm web",
     "service rollback": "pyswarm service rollback web",
     "service scale": "pyswarm service scale web=10 worker=4",

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from pyswarm.cli import notices
 from pyswarm.cli.api.arguments import FilePath, require_booleans, require_strings, string_mapping
 from pyswarm.cli.api.execution import ExecResult, execute
 from pyswarm.cli.api.projects import ProjectSource, load, removes_orphans, up_without_questions
@@ -21,27 +22,25 @@ from pyswarm.cli.api.resources import ResourceClient
 from pyswarm.cli.client import control, event_following
 from pyswarm.cli.client.nodes.requirements import unmet_needs
 from pyswarm.cli.client.relay import RelayClient
-from pyswarm.cli.commands.following import wait_for_goals
-from pyswarm.cli.commands.services.changes import scale_to, submit_change
 from pyswarm.cli.commands.services.logs import find_log_sources, read_logs
-from pyswarm.cli.commands.shared import echo_warnings
-from pyswarm.cli.commands.stacks.deploy import submit_stack
 from pyswarm.cli.flags.service_spec import new_spec
-from pyswarm.cli.library.optimistic_update import update_with_retry
+from pyswarm.cli.library.progress import NO_PROGRESS
 from pyswarm.cli.library.projects.building.builds import ImageBuild
 from pyswarm.cli.library.projects.images import build_images, find_images
 from pyswarm.cli.library.projects.summary import Summary
+from pyswarm.cli.library.services.changes import plan_scale
 from pyswarm.cli.library.services.image_pinning import pin_images
+from pyswarm.cli.library.stacks.deploy import submit_stack
 from pyswarm.cli.library.stacks.inputs import Inputs
 from pyswarm.cli.library.stacks.request import read_request
 from pyswarm.cli.library.up.plan import UpOptions
 from pyswarm.cli.library.up.result import UpResult
 from pyswarm.cli.library.waits.releases import routed_services, wait_for_success
-from pyswarm.cli.library.waits.routes import echo_overview, wait_until_served
-from pyswarm.cli.library.waits.services import prepare_goal
+from pyswarm.cli.library.waits.routes import report_routes, wait_until_served
+from pyswarm.cli.library.waits.services import prepare_goal, wait_for_goals
 from pyswarm.cli.records import ServiceRow, StackChange, StackResult
 from pyswarm.cli.settings import Settings, select_settings
-from pyswarm.common.clients.image_pinning import ALWAYS, NEVER
+from pyswarm.common.clients.image_pinning import ALWAYS
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.concurrency.timeouts import wait_shielded
 from pyswarm.common.entropy import SYSTEM_ENTROPY
@@ -197,7 +196,7 @@ class Client(ResourceClient):
             target=target,
         )
         statuses = await find_images(self, [build], rebuild=pull or no_cache)
-        references = await build_images(self._settings, self, statuses, pull=pull, no_cache=no_cache, progress="quiet")
+        references = await build_images(self._settings, self, statuses, pull=pull, no_cache=no_cache)
         return references[build.name]
 
     async def deploy(
@@ -223,7 +222,7 @@ class Client(ResourceClient):
         """Return a stack to an earlier release, as `pyswarm stack rollback` does."""
         require_booleans(wait=wait)
         result = await self.releases.rollback(name, to=to)
-        echo_warnings(result.warnings)
+        notices.warn_each(result.warnings)
         return await self._changes_of(name, result, wait=wait)
 
     async def promote(
@@ -235,7 +234,7 @@ class Client(ResourceClient):
             result = await self.releases.promote(
                 source, target, release=release, reverts_hand_changes=overwrite_hand_changes
             )
-        echo_warnings(result.warnings)
+        notices.warn_each(result.warnings)
         return await self._changes_of(target, result, wait=wait)
 
     async def history(self, stack: str) -> StackHistory:
@@ -244,11 +243,11 @@ class Client(ResourceClient):
 
     async def _changes_of(self, stack: str, result: StackResult, *, wait: bool) -> list[StackChange]:
         if wait:
-            await wait_for_success(self, stack, result, quiet=True)
+            await wait_for_success(self, stack, result, NO_PROGRESS)
             # The command only warns of an unserved route, which a program would not notice.
             if routed := await routed_services(self, stack, result):
-                overview = await wait_until_served(self, routed, timeout_seconds=_ROUTE_WAIT_SECONDS, quiet=True)
-                echo_overview(overview, quiet=True)
+                overview = await wait_until_served(self, routed, NO_PROGRESS, timeout_seconds=_ROUTE_WAIT_SECONDS)
+                report_routes(overview, NO_PROGRESS)
         return list(result.changes)
 
     async def services(self, names: Sequence[str] = (), *, stack: str = "", one_offs: bool = False) -> list[ServiceRow]:
@@ -260,20 +259,17 @@ class Client(ResourceClient):
         """Set a service's number of replicas, as `pyswarm service scale` does."""
         if not isinstance(replicas, int):
             raise TypeError(f'expected int, not {type(replicas).__name__}: write scale("shop_web", 3)')
-        goal, _ = await update_with_retry(
-            lambda: self.service_row(service),
-            lambda row: submit_change(
-                self._settings, self, row, scale_to(replicas), resolve=NEVER, with_logins=False, detach=not wait
-            ),
-        )
+        plan = await plan_scale(self, service, replicas)
+        notices.warn_each(plan.warnings)
+        goal = (await plan.submit(self, will_wait=wait)).goal
         if wait:
-            await wait_for_goals(self, [replace(goal, accepts_paused_update=True)], quiet=True)
+            await wait_for_goals(self, [replace(goal, accepts_paused_update=True)], NO_PROGRESS)
 
     async def wait(self, service: str, *more_services: str) -> None:
         """Wait until the services have converged: all their tasks run, or as jobs have completed."""
         found = [await self.service(name) for name in (service, *more_services)]
         goals = [await prepare_goal(self, each.id, each.spec.name) for each in found]
-        await wait_for_goals(self, goals, quiet=True)
+        await wait_for_goals(self, goals, NO_PROGRESS)
 
     async def exec(
         self,
@@ -345,7 +341,7 @@ class Client(ResourceClient):
         name = (f"{stack}_job-" if stack else "job-") + SYSTEM_ENTROPY.new_id()[:6]
         spec = new_spec(name=name, image=image, args=args, flags=flags, environment={})
         (spec,) = await pin_images(self._settings, self, [spec], when=ALWAYS, logins={})
-        echo_warnings(await unmet_needs(self, [spec]))
+        notices.warn_each(await unmet_needs(self, [spec]))
         job_id = await self._create_job(spec)
         is_kept = False
         try:
@@ -387,11 +383,11 @@ class Client(ResourceClient):
                 except OutcomeUnknown:  # the leader was lost, and a removal is safe to repeat
                     await self.remove_service(name)
         except SwarmError as error:
-            echo_warnings([f"failed to remove job {name}: {error.message}\nRun `pyswarm service rm {name}`."])
+            notices.warn(f"failed to remove job {name}: {error.message}", remedy=f"Run `pyswarm service rm {name}`.")
 
     async def _wait_for_job(self, goal: Goal) -> str:
         try:
-            await wait_for_goals(self, [goal], quiet=True)
+            await wait_for_goals(self, [goal], NO_PROGRESS)
         except FailedPrecondition as error:
             # The error's own remedy is to inspect the job, which is about to be removed.
             output = escape_text(await self._output(goal.service_id, tail=_FAILED_JOB_LINES))

@@ -9,15 +9,15 @@ from msgspec.structs import replace
 
 from pyswarm.cli.api.arguments import FilePath, require_strings
 from pyswarm.cli.api.remedies import UP_FLAGS, naming_arguments
-from pyswarm.cli.commands.compose.up import Questions, attempt_up, describe_uploads
-from pyswarm.cli.commands.following import passing_cancellation
 from pyswarm.cli.compose.conventions.model import Project
 from pyswarm.cli.compose.loader.limits import DEPTH_MAX, VALUES_MAX
 from pyswarm.cli.library.projects.discovery import STDIN, compose_file_above
 from pyswarm.cli.library.projects.loading import ProjectOptions, load_project
 from pyswarm.cli.library.projects.selection import is_switched_on
 from pyswarm.cli.library.projects.summary import Summary
+from pyswarm.cli.library.up.attempt import Questions, attempt_up, describe_uploads
 from pyswarm.cli.library.up.plan import UpOptions
+from pyswarm.cli.library.up.progress import NO_UP_PROGRESS
 from pyswarm.cli.library.up.result import UpResult
 from pyswarm.cli.library.up.written_files import describe_loss
 from pyswarm.cli.settings import Settings
@@ -93,11 +93,10 @@ def removes_orphans(project: Project, choice: bool | None) -> bool:
 
 async def up_without_questions(settings: Settings, project: Project, options: UpOptions) -> UpResult:
     """Raises the error with which the command would exit."""
-    options = replace(options, quiet=True, prints_result=False)
     previous: Summary | None = None
     while True:
-        with passing_cancellation(), naming_arguments(UP_FLAGS):
-            result = await attempt_up(settings, project, options, previous, None)
+        with naming_arguments(UP_FLAGS):
+            result = await attempt_up(settings, project, options, NO_UP_PROGRESS, previous=previous)
         if isinstance(result, UpResult):
             break
         _refuse_questions(result)

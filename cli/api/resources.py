@@ -5,6 +5,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from pyswarm.cli import notices
 from pyswarm.cli.api.arguments import require_strings, string_mapping
 from pyswarm.cli.api.remedies import REMOVE_NODE_FLAGS, naming_arguments
 from pyswarm.cli.client.control import ControlClient, require_name
@@ -13,10 +14,8 @@ from pyswarm.cli.client.storage import stack_volumes
 from pyswarm.cli.client.storage.stack_volumes import StackVolume
 from pyswarm.cli.client.storage.volume_lookup import no_such_cluster_volume
 from pyswarm.cli.client.storage.volumes import VolumesClient
-from pyswarm.cli.commands.nodes.update import update_node_spec
-from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.flags.networks import parse_subnets
-from pyswarm.cli.library.waits.roles import wait_for_roles
+from pyswarm.cli.library.nodes.changes import change_node, remove_node, wait_for_role
 from pyswarm.cli.library.waits.tasks import wait_until_drained
 from pyswarm.common.validation.secrets_configs import validate_payload
 from pyswarm.proto.errors import FailedPrecondition
@@ -60,7 +59,7 @@ class ResourceClient(ControlClient):
             labels=_labels(labels),
         )
         network, warnings = await NetworksClient.beside(self).create(spec)
-        echo_warnings(warnings)
+        notices.warn_each(warnings)
         return network
 
     async def remove_network(self, name: str) -> None:
@@ -96,7 +95,7 @@ class ResourceClient(ControlClient):
             raise FailedPrecondition(f"stack {stack} still has services", remedy="Call remove_stack first.")
 
         removals = await stack_volumes.remove_stack_volumes(self, stack, volumes)
-        echo_warnings(removal.note for removal in removals if removal.note)
+        notices.warn_each(removal.note for removal in removals if removal.note)
         problems = [f"failed to delete volume {each.volume.name}: {each.error}" for each in removals if each.error]
         if problems:
             raise FailedPrecondition("\n".join(problems), remedy="Call this method again when the cause is fixed.")
@@ -142,16 +141,16 @@ class ResourceClient(ControlClient):
             merged = {**spec.labels, **labels}
             return replace(spec, labels={key: value for key, value in merged.items() if value is not None})
 
-        await update_node_spec(self, name, with_labels)
+        await change_node(self, name, with_labels)
 
     async def drain_node(self, name: str, *, wait: bool = True) -> None:
         """Move a node's tasks to other nodes, and give it no new ones until `activate_node`."""
-        node = await update_node_spec(self, name, lambda spec: replace(spec, availability=Availability.DRAIN))
+        node = await change_node(self, name, lambda spec: replace(spec, availability=Availability.DRAIN))
         if wait:
-            await wait_until_drained(self, node.id, notify=echo_stderr)
+            await wait_until_drained(self, node.id, notify=notices.note)
 
     async def activate_node(self, name: str) -> None:
-        await update_node_spec(self, name, lambda spec: replace(spec, availability=Availability.ACTIVE))
+        await change_node(self, name, lambda spec: replace(spec, availability=Availability.ACTIVE))
 
     async def promote_node(self, name: str) -> None:
         """Make a worker a manager, and wait as `pyswarm node promote` does."""
@@ -163,16 +162,14 @@ class ResourceClient(ControlClient):
 
     async def remove_node(self, node_id: str, *, force: bool = False) -> None:
         """Remove the node with this name or id. Without `force`, it must have left or be down."""
-        node = await self.node(node_id)
         with naming_arguments(REMOVE_NODE_FLAGS):
-            await super().remove_node(node.id, force=force)
+            await remove_node(self, node_id, force=force)
 
     async def _set_role(self, name: str, role: Role) -> None:
         connected_id = (await self.info()).node_id
-        node = await update_node_spec(self, name, lambda spec: replace(spec, role=role))
+        node = await change_node(self, name, lambda spec: replace(spec, role=role))
 
-        changed = replace(node, spec=replace(node.spec, role=role))
-        errors = await wait_for_roles(self, [changed], demotes_self=role is Role.WORKER and node.id == connected_id)
+        errors = await wait_for_role(self, [node], role, connected_id=connected_id)
         if node.id in errors:
             raise errors[node.id]
 

@@ -2,20 +2,24 @@
 
 import asyncio
 import sys
-from collections.abc import AsyncIterator, Collection, Coroutine, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Iterator, Sequence
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
 from typing import Any, TypeVar
 
 import click
 
 from pyswarm.cli.client.control import ControlClient
+from pyswarm.cli.client.releases import ReleaseProgress
 from pyswarm.cli.client.run import run
-from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.failure import EXIT_FAILURE
 from pyswarm.cli.flags.waiting import wait_timeout_seconds
-from pyswarm.cli.library.waits.routes import echo_acme_terms, echo_routes
-from pyswarm.cli.library.waits.services import follow
+from pyswarm.cli.library.progress import Progress, ShowServices
+from pyswarm.cli.library.waits.routes import note_acme_terms
+from pyswarm.cli.library.waits.services import wait_for_goals
+from pyswarm.cli.progress.release import ReleaseReporter
 from pyswarm.cli.progress.reporter import Reporter
+from pyswarm.cli.view.services.routes import RouteOverview, certificate_problems, deployed_route_line
+from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.concurrency.timeouts import time_limit_at
 from pyswarm.common.rules.convergence.model import Goal
 from pyswarm.common.values.units import format_duration
@@ -31,6 +35,36 @@ class WaitTimedOut(click.ClickException):
 
 class _InterruptedWhileWaiting(Exception):
     """The command was interrupted while it was only waiting for the result."""
+
+
+class TerminalProgress(Progress):
+    """Shows an operation's progress on standard output, unless it is `quiet`."""
+
+    def __init__(self, *, quiet: bool = False) -> None:
+        self.is_quiet = quiet
+
+    def step(self, text: str) -> None:
+        if not self.is_quiet:
+            click.echo(text)
+
+    def services(self) -> ShowServices:
+        return Reporter(sys.stdout, is_quiet=self.is_quiet).show
+
+    def release(self, stack: str) -> Callable[[ReleaseProgress], None]:
+        return ReleaseReporter(stack, is_quiet=self.is_quiet).show
+
+    def routes(self, overview: RouteOverview) -> None:
+        echo_route_lines(overview, quiet=self.is_quiet)
+
+    def waiting(self) -> AbstractContextManager[None]:
+        return continues_in_background()
+
+
+def echo_route_lines(overview: RouteOverview, *, quiet: bool) -> None:
+    """Print the routes with their certificates. With `quiet`, print only problems."""
+    now = SYSTEM_CLOCK.now()
+    for report in certificate_problems(overview.routes, now) if quiet else overview.routes:
+        click.echo(deployed_route_line(report, now), err=quiet)
 
 
 def run_and_follow(command: Coroutine[Any, Any, T], *, status_command: str, advice: str = "") -> T:
@@ -81,15 +115,6 @@ def continues_in_background() -> Iterator[None]:
         raise _InterruptedWhileWaiting from None
 
 
-@contextmanager
-def passing_cancellation() -> Iterator[None]:
-    """Undo `continues_in_background` for a Python program, whose own tasks and timeouts expect CancelledError."""
-    try:
-        yield
-    except _InterruptedWhileWaiting:
-        raise asyncio.CancelledError from None
-
-
 async def follow_unless_detached(
     client: ControlClient,
     goals: Sequence[Goal],
@@ -101,16 +126,7 @@ async def follow_unless_detached(
 ) -> None:
     """Wait for the services to converge unless `detach` is set, then print the routes of the `routed` services."""
     if routed and not stack:  # the response to a stack deploy already includes the CA's terms
-        await echo_acme_terms(client, routed)
+        await note_acme_terms(client, routed)
     if goals and not detach:
         async with background_wait():
-            await wait_for_goals(client, goals, quiet=quiet, stack=stack, routed=routed)
-
-
-async def wait_for_goals(
-    client: ControlClient, goals: Sequence[Goal], *, quiet: bool, stack: str = "", routed: Collection[str] = ()
-) -> None:
-    """Wait for the services and their routes. Cancellation passes through unchanged."""
-    echo_warnings(await follow(client, goals, Reporter(sys.stdout, is_quiet=quiet), stack=stack))
-    if routed:
-        await echo_routes(client, routed, quiet=quiet)
+            await wait_for_goals(client, goals, TerminalProgress(quiet=quiet), stack=stack, routed=routed)

@@ -6,13 +6,14 @@ from pyswarm.cli.client.control import connect
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.following import (
+    TerminalProgress,
     background_wait,
     follow_unless_detached,
     run_and_follow,
 )
 from pyswarm.cli.flags.waiting import wait_options
 from pyswarm.cli.input_files import read_bytes
-from pyswarm.cli.library.waits.routes import echo_routes
+from pyswarm.cli.library.waits.routes import wait_for_routes
 from pyswarm.cli.library.waits.services import prepare_goal
 from pyswarm.cli.settings import Settings
 from pyswarm.common.validation.secrets_configs import BYTES_MAX
@@ -58,7 +59,7 @@ async def _rotate(settings: Settings, kind: str, name: str, data: bytes, *, deta
         routed = {service.spec.name for service in services if base_name in route_secret_names(service.spec)}
         if routed and kind == "secret":  # the old passwords work until the proxy has reloaded
             async with background_wait():
-                await echo_routes(client, routed, quiet=True)
+                await wait_for_routes(client, routed, TerminalProgress(quiet=True))
 
 
 secret, config = _rotate_command("secret"), _rotate_command("config")

@@ -7,7 +7,7 @@ from pyswarm.cli.client.nodes.requirements import unmet_needs
 from pyswarm.cli.dashboard.actions import write_refusal
 from pyswarm.cli.dashboard.messages import ActionRequest
 from pyswarm.cli.dashboard.records import Viewer
-from pyswarm.cli.flags.service_spec import scaled
+from pyswarm.common.specs.autoscale import scaled
 from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, OutOfSequence, PermissionDenied
 from pyswarm.proto.model.states import Availability

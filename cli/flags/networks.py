@@ -12,11 +12,11 @@ from msgspec.structs import replace
 from pyswarm.cli.flags.labels import parse_labels
 from pyswarm.cli.flags.merge import added_by, merged
 from pyswarm.cli.flags.option_table import Flags
+from pyswarm.common.values.object_name import is_short_id
 from pyswarm.common.values.subnets import AnySubnet, parse_address, parse_subnet
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.networks import BRIDGE, OVERLAY, NetworkReference, NetworkSpec, Subnet
 
-_SHORT_ID = 12
 _LONG_FORM = "Use NAME, or name=NAME,alias=ALIAS,driver-opt=KEY=VALUE."
 
 
@@ -151,11 +151,6 @@ def resolve_network_name(networks: Sequence[NetworkReference], name_or_id: str) 
     by_name = [use.network_name for use in networks if use.network_name.casefold() == name_or_id.casefold()]
     matches = by_name or [use.network_name for use in networks if is_short_id(name_or_id, use.network_id)]
     return matches[0] if len(matches) == 1 else name_or_id
-
-
-def is_short_id(name_or_id: str, network_id: str) -> bool:
-    """Whether the text is an id prefix of at least 12 characters. Shorter ones could be another network's name."""
-    return len(name_or_id) >= _SHORT_ID and network_id.startswith(name_or_id)
 
 
 def with_networks(networks: Sequence[NetworkReference], flags: Flags) -> tuple[NetworkReference, ...]:

@@ -17,7 +17,7 @@ from pyswarm.cli.flags.removal import resolve_removals
 from pyswarm.cli.flags.shell_words import words_of
 from pyswarm.cli.flags.update_order import default_update_order, with_default_order
 from pyswarm.cli.flags.values import parse_config, parse_env, parse_mount, parse_preference, parse_secret
-from pyswarm.common.specs.autoscale import manual_scaling_error, parse_autoscale
+from pyswarm.common.specs.autoscale import parse_autoscale, scaled
 from pyswarm.common.specs.constraint import label_preferences
 from pyswarm.common.specs.devices.generic_resources import parse_reservation
 from pyswarm.common.specs.inferred_settings import ORDER_LABEL, RESTART_LABEL, without_inferred
@@ -200,18 +200,6 @@ def _schedule(schedule: CronSchedule | None, flags: Flags) -> CronSchedule | Non
 def _job_size(job: ReplicatedJob, flags: Flags) -> ReplicatedJob:
     sizes = {"max_concurrent": flags.get("max_concurrent"), "total_completions": flags.get("replicas")}
     return replace(job, **{name: size for name, size in sizes.items() if size is not None})
-
-
-def scaled(spec: ServiceSpec, replicas: int) -> ServiceSpec:
-    """Set the replica count. Raises InvalidArgument unless it is replicated, and FailedPrecondition if autoscaled."""
-    if spec.mode.replicated is None:
-        raise InvalidArgument(
-            f"{spec.name}: scale can only be used with replicated mode",
-            remedy="Use constraints to limit a global service. To run a job again, update it.",
-        )
-    if spec.autoscale is not None:
-        raise manual_scaling_error(spec)
-    return replace(spec, mode=ServiceMode(replicated=ReplicatedMode(replicas=replicas)))
 
 
 def _with_shared_flags(spec: ServiceSpec, flags: Flags) -> ServiceSpec:

@@ -1,17 +1,17 @@
-"""Show a build's progress on standard error. `build.py` renders the lines."""
+"""Show a build's progress on standard error. `view/images/build_progress.py` renders the lines."""
 
 import asyncio
 import os
 import re
 import shutil
 import sys
-from collections.abc import Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, TypeVar
 
 import click
 
 from pyswarm.cli.output import write_raw
-from pyswarm.cli.progress.build import BuildLines
+from pyswarm.cli.view.images.build_progress import BuildLines
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.printable import escape_line, escape_message
 from pyswarm.proto.v1 import build_pb2 as pb
@@ -20,6 +20,15 @@ T = TypeVar("T")
 
 _COLOUR = re.compile(r"\x1b\[[0-9;]*+m")
 _FRAME_SECONDS = 0.1
+
+
+async def show_build(
+    mode: str, name: str, run: Callable[[Callable[[pb.BuildOutput], None]], Coroutine[Any, Any, T]]
+) -> T:
+    """Run the build of a project's image with a display of its own."""
+    display = BuildDisplay(mode)
+    display.echo([f"Building {name}"] if mode != "quiet" else ())
+    return await display.follow(run(display.update))
 
 
 class BuildDisplay:

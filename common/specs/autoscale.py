@@ -21,7 +21,7 @@ from pyswarm.common.values.units import (
 )
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Problem
 from pyswarm.proto.model.resources import ResourceRequirements, Resources
-from pyswarm.proto.model.spec import Autoscale, ServiceSpec, TaskSpec
+from pyswarm.proto.model.spec import Autoscale, ReplicatedMode, ServiceMode, ServiceSpec, TaskSpec
 from pyswarm.proto.model.states import CompanionKind
 
 KEYS: Final = ("min", "max", "cpu", "memory", "cpu_pressure", "scale_down_after")
@@ -206,3 +206,15 @@ def _target_problems(autoscale: Autoscale, resources: ResourceRequirements) -> I
                 f"{TOLERANCE:.0%} that adds a replica",
                 "Give a target of at most 90% of the limit, or raise the limit.",
             )
+
+
+def scaled(spec: ServiceSpec, replicas: int) -> ServiceSpec:
+    """Set the replica count. Raises InvalidArgument unless it is replicated, and FailedPrecondition if autoscaled."""
+    if spec.mode.replicated is None:
+        raise InvalidArgument(
+            f"{spec.name}: scale can only be used with replicated mode",
+            remedy="Use constraints to limit a global service. To run a job again, update it.",
+        )
+    if spec.autoscale is not None:
+        raise manual_scaling_error(spec)
+    return replace(spec, mode=ServiceMode(replicated=ReplicatedMode(replicas=replicas)))

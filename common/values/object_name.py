@@ -26,3 +26,8 @@ def stack_service_name(stack: str, key: str) -> str:
 
 def is_object_name(text: str) -> bool:
     return len(text) <= NAME_CHARACTERS_MAX and _NAME.fullmatch(text) is not None
+
+
+def is_short_id(name_or_id: str, network_id: str) -> bool:
+    """Whether the text is an id prefix of at least 12 characters. Shorter ones could be another network's name."""
+    return len(name_or_id) >= 12 and network_id.startswith(name_or_id)

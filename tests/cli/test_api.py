@@ -15,7 +15,14 @@ from pyswarm.cli.api.remedies import UP_FLAGS, naming_arguments
 from pyswarm.cli.client.networking.routes import RoutesClient
 from pyswarm.cli.records import StackResult
 from pyswarm.cli.view.services.routes import RouteOverview, RouteReport
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NoLeader, OutcomeUnknown, Unavailable
+from pyswarm.proto.errors import (
+    FailedPrecondition,
+    InvalidArgument,
+    NoLeader,
+    OutcomeUnknown,
+    SwarmWarning,
+    Unavailable,
+)
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.routes import Route
 from pyswarm.proto.model.spec import SecretSpec, ServiceSpec
@@ -111,13 +118,14 @@ async def test_an_unconfirmed_job_is_named(client: Client, monkeypatch: pytest.M
 
 
 async def test_a_failed_removal_is_repeated_and_does_not_hide_the_output(
-    client: Client, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(client, "_wait_for_job", AsyncMock(return_value="done"))
     monkeypatch.setattr(client, "remove_service", AsyncMock(side_effect=[OutcomeUnknown("lost"), NoLeader("none")]))
-    assert await client.run_job(IMAGE) == "done"
+    with pytest.warns(SwarmWarning, match="failed to remove job job-.*: none") as caught:
+        assert await client.run_job(IMAGE) == "done"
     (row,) = await client.services()
-    assert f"failed to remove job {row.spec.name}: none" in capsys.readouterr().err
+    assert caught[-1].message.remedy == f"Run `pyswarm service rm {row.spec.name}`."
 
 
 async def test_a_job_fails_if_its_stack_is_removed(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -22,7 +22,7 @@ from pyswarm.cli.api import ClusterEvent, blocking
 from pyswarm.cli.api.loop_thread import Call
 from pyswarm.cli.api.projects import load
 from pyswarm.cli.api.resources import ResourceClient
-from pyswarm.cli.commands.following import continues_in_background
+from pyswarm.cli.library.progress import Progress
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, Unavailable
 from pyswarm.proto.model.states import Availability
 from pyswarm.proto.v1.logs_pb2 import LogMessage
@@ -85,8 +85,10 @@ def test_ctrl_c_is_raised_after_the_call_has_cleaned_up(client: Client, monkeypa
 
 
 def test_a_timeout_ends_the_wait_of_up_and_nothing_after_it(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def attempt_up(*_: object) -> None:
-        with continues_in_background():
+    async def attempt_up(
+        _settings: object, _project: object, _options: object, progress: Progress, **_: object
+    ) -> None:
+        with progress.waiting():
             await asyncio.Event().wait()
 
     async def with_asyncio() -> None:

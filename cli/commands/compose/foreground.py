@@ -18,6 +18,7 @@ from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.releases import error_of
 from pyswarm.cli.client.run import run_with
 from pyswarm.cli.commands.compose.foreground_logs import ForegroundLogs
+from pyswarm.cli.commands.following import TerminalProgress
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.compose.conventions.model import Project
 from pyswarm.cli.compose.conventions.shared_namespaces import container_name_of, running_services
@@ -31,9 +32,10 @@ from pyswarm.cli.library.projects.running.foreground import (
     with_reruns,
 )
 from pyswarm.cli.library.projects.running.members import member_by_name
-from pyswarm.cli.library.stacks.stopping import has_ended, stop_services
-from pyswarm.cli.library.up.failure_report import echo_failure_output, echo_last_output
+from pyswarm.cli.library.up.failure_report import report_failure_output, report_last_output
 from pyswarm.cli.library.up.plan import DeployedStack, ProjectPlan, UpOptions, read_stack
+from pyswarm.cli.library.up.progress import UpProgress
+from pyswarm.cli.library.up.stopping import has_ended, stop_services
 from pyswarm.cli.library.up.submission import Submitter
 from pyswarm.cli.library.volumes.kept_warnings import kept_warnings
 from pyswarm.cli.output import discard_output
@@ -58,11 +60,19 @@ _POLL_SECONDS: Final = 0.25
 class ForegroundRun:
     """One run of a project. The constructor raises like `attached_keys`."""
 
-    def __init__(self, settings: Settings, project: Project, up_options: UpOptions, options: ForegroundOptions) -> None:
+    def __init__(
+        self,
+        settings: Settings,
+        project: Project,
+        up_options: UpOptions,
+        options: ForegroundOptions,
+        progress: UpProgress,
+    ) -> None:
         self._settings = settings
         self._stack = project.name
         self._up_options = up_options
         self._options = options
+        self._progress = progress
         self._keys = sorted(attached_keys(project, up_options.services, options, no_deps=up_options.no_deps))
         self._owners = running_services(project)
         self._names = {key: stack_service_name(project.name, owner) for key, owner in self._owners.items()}
@@ -99,7 +109,7 @@ class ForegroundRun:
         specs = plan.deployed.specs | {spec.name: spec for spec in plan.deploy.services}
         self._specs = {name: specs[name] for name in sorted(plan.selected)}
         self._check_exits_are_reported()
-        submitter = Submitter(self._settings, client, plan, self._up_options)
+        submitter = Submitter(self._settings, client, plan, self._up_options, self._progress)
         if (prepared := await submitter.prepare()) is None:
             return None
         deploy, deployed = prepared
@@ -141,7 +151,9 @@ class ForegroundRun:
         replaced = {service.name for service in plan.summary.services if service.replaces_tasks}
         unscheduled = [row for row in stack.rows if row.spec.name in self._specs and row.spec.schedule is None]
         rerun = [row for row in unscheduled if row.spec.name in replaced or has_ended(stack, row.spec.name)]
-        await stop_services(client, stack.services, [row.spec.name for row in rerun if not row.service.is_stopped])
+        await stop_services(
+            client, stack.services, [row.spec.name for row in rerun if not row.service.is_stopped], TerminalProgress()
+        )
 
         rerun_ids = {row.service.id for row in rerun}
         tasks = (await client.tasks(stack=self._stack)).tasks
@@ -170,7 +182,7 @@ class ForegroundRun:
                 return None
             if status is not None and status.is_finished and (error := error_of(self._stack, status)):
                 if status.failure is not None and status.failure.service:
-                    await echo_failure_output(client, status.failure)
+                    await report_failure_output(client, status.failure)
                 raise error
             await self._check_progress(client, stack)
             await asyncio.sleep(_POLL_SECONDS)
@@ -229,7 +241,7 @@ class ForegroundRun:
         state, now = stack.states[name], SYSTEM_CLOCK.monotonic()
         self._blocked_since = min(self._blocked_since, now)
         if now - self._blocked_since > (BLOCKED_SECONDS_MAX if state.has_given_up else UNPLACED_SECONDS_MAX):
-            await echo_last_output(client, replace(state.goal, previously_ended_ids=frozenset(self._ended_ids)))
+            await report_last_output(client, replace(state.goal, previously_ended_ids=frozenset(self._ended_ids)))
             remedy = f"See `pyswarm service ps --no-trunc {name}`."
             raise FailedPrecondition(f"service {name} failed: {state.health.text}", remedy=remedy)
 
@@ -248,7 +260,7 @@ class ForegroundRun:
             if stack.states[name].has_given_up
         }
         names = {row.spec.name for row in stack.rows if not row.service.is_stopped} & self._specs.keys()
-        await stop_services(client, stack.services, (names & self.stopped_names) - failed)
+        await stop_services(client, stack.services, (names & self.stopped_names) - failed, TerminalProgress())
         self._must_stop = False
         if running := sorted(name for name in names - self.stopped_names if not has_ended(stack, name)):
             click.echo(f"Dependencies keep running until `pyswarm compose stop` or `down`: {', '.join(running)}")

@@ -2,6 +2,7 @@
 
 import dataclasses
 from collections.abc import Sequence
+from functools import partial
 
 import click
 from msgspec.structs import replace
@@ -22,6 +23,7 @@ from pyswarm.cli.library.projects.images import build_images, find_images
 from pyswarm.cli.library.projects.volumes.takeover import check_own
 from pyswarm.cli.library.services.image_pinning import pin_images
 from pyswarm.cli.library.services.registry_auth import available_logins
+from pyswarm.cli.progress.build_display import show_build
 from pyswarm.cli.settings import Settings
 from pyswarm.common.clients.image_offers import ResolvedImage
 from pyswarm.common.specs.start_dependencies import reachable
@@ -81,8 +83,8 @@ def build(
             for name, status in statuses.items()
             if name in needed
         }
-        style = "quiet" if quiet else progress or "auto"
-        await build_images(settings, client, statuses, pull=pull, no_cache=no_cache, progress=style, amend=with_flags)
+        show = partial(show_build, "quiet" if quiet else progress or "auto")
+        await build_images(settings, client, statuses, pull=pull, no_cache=no_cache, follow=show, amend=with_flags)
 
     if named:
         run_with(connect(settings), build_named)
@@ -158,7 +160,7 @@ async def _resolve(
     ]
     resolved: dict[str, ResolvedImage] = {}
     logins = await available_logins(settings, {tag for _, tag in pairs})
-    await pin_images(settings, client, specs, logins=logins, echo=lambda *_, **__: None, on_resolved=resolved.update)
+    await pin_images(settings, client, specs, logins=logins, report=lambda *_, **__: None, on_resolved=resolved.update)
     errors = {tag: result.image for tag, result in resolved.items() if isinstance(result.image, SwarmError)}
     problems = [f"failed to pull {tag}: {error.message}" for tag, error in errors.items()]
     if problems and not ignores_failures:

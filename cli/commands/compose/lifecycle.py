@@ -17,6 +17,7 @@ from pyswarm.cli.commands.compose.options import (
     group_options,
     timeout_option,
 )
+from pyswarm.cli.commands.compose.questions import confirm_discarding
 from pyswarm.cli.commands.compose.selection import (
     Selection,
     require_deployed,
@@ -26,16 +27,16 @@ from pyswarm.cli.commands.compose.selection import (
 )
 from pyswarm.cli.commands.compose.undeployed import warn_of_undeployed_files
 from pyswarm.cli.commands.confirmation import yes_option
-from pyswarm.cli.commands.following import background_wait, run_and_follow
+from pyswarm.cli.commands.following import TerminalProgress, background_wait, run_and_follow
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.flags.waiting import wait_options, wait_timeout_option
 from pyswarm.cli.library.optimistic_update import update_with_retry
 from pyswarm.cli.library.projects.running.members import check_not_paused, members_of
 from pyswarm.cli.library.projects.selection import in_dependency_order, with_restarted_dependents
 from pyswarm.cli.library.projects.volumes.image_volumes import Origins, replica_volumes
-from pyswarm.cli.library.stacks.stopping import has_ended, stop_services
 from pyswarm.cli.library.up.plan import DeployedStack, read_stack
-from pyswarm.cli.library.up.written_files import confirm_discarding, continuing_service_ids, describe_writes
+from pyswarm.cli.library.up.stopping import has_ended, stop_services
+from pyswarm.cli.library.up.written_files import continuing_service_ids, describe_writes
 from pyswarm.cli.library.waits.services import follow
 from pyswarm.cli.progress.reporter import Reporter
 from pyswarm.cli.settings import Settings
@@ -58,7 +59,7 @@ def stop(settings: Settings, timeout: int | None, yes: bool, discard_writes: boo
     _check_may_stop(settings, stack, names, timeout=timeout, discard_writes=discard_writes or yes, keeps_files=True)
     if not names:
         echo_stderr(f"Project {selection.stack} has nothing to stop.")
-    run_with(connect(settings), lambda client: stop_services(client, stack.services, names))
+    run_with(connect(settings), lambda client: stop_services(client, stack.services, names, TerminalProgress()))
 
 
 @click.command(
@@ -162,7 +163,9 @@ def remove(
     async def remove_services(client: ControlClient) -> None:
         current = await read_stack(client, selection.stack)  # a service may have been started during the question
         removed = [name for name in names & current.states.keys() if stops or has_ended(current, name)]
-        await stop_services(client, current.services, [name for name in removed if not has_ended(current, name)])
+        await stop_services(
+            client, current.services, [name for name in removed if not has_ended(current, name)], TerminalProgress()
+        )
         for service in (service for service in current.services if service.spec.name in removed):
             await client.remove_service(service.id)
             click.echo(f"Removing service {service.spec.name}")
@@ -234,4 +237,4 @@ async def _wait(client: ControlClient, selection: Selection, before: DeployedSta
     """Wait as `up` does. Raises FailedPrecondition if a service does not come up."""
     if goals := [replace(before.states[name].goal, accepts_paused_update=True) for name in names]:
         async with background_wait():
-            echo_warnings(await follow(client, goals, Reporter(sys.stdout, is_quiet=False), stack=selection.stack))
+            echo_warnings(await follow(client, goals, Reporter(sys.stdout, is_quiet=False).show, stack=selection.stack))

@@ -15,7 +15,9 @@ from pyswarm.cli.command_classes import COMMON_OPTIONS, OTHER_OPTIONS, Command, 
 from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.compose.one_off import OneOffRun
 from pyswarm.cli.commands.compose.options import group_options
-from pyswarm.cli.commands.compose.up import ask_and_run, confirm_uploads
+from pyswarm.cli.commands.compose.questions import confirm_uploads
+from pyswarm.cli.commands.compose.up import ask_and_run
+from pyswarm.cli.commands.compose.up_display import UpDisplay
 from pyswarm.cli.commands.confirmation import yes_option
 from pyswarm.cli.commands.containers.task_streams import run_stream
 from pyswarm.cli.commands.shared import echo_warnings
@@ -136,15 +138,16 @@ def run(settings: Settings, /, key: str, **flags: Any) -> int:
         discard_writes=flags["yes"],
         accepts_moves=flags["yes"] or flags["upload_data"] is False,
         wait=False,
-        quiet=flags["quiet"],
     )
-    attempt = partial(_run, settings, changed, job, is_named=bool(selection.name))
+    display = UpDisplay(quiet=flags["quiet"])
+    attempt = partial(_run, settings, changed, job, display=display, is_named=bool(selection.name))
     starts_dependencies = not job.no_deps
     while not isinstance(result := run_stream(attempt(options, starts_dependencies=starts_dependencies)), int):
         starts_dependencies = False
         if result.absent:
             with redirect_stdout(sys.stderr):  # standard output is the command's alone
-                error = ask_and_run(settings, project, replace(options, services=result.absent, no_recreate=True)).error
+                dependencies = replace(options, services=result.absent, no_recreate=True)
+                error = ask_and_run(settings, project, dependencies, display).error
             if error is not None:
                 raise error
         else:
@@ -180,6 +183,7 @@ async def _run(
     job: JobOptions,
     options: UpOptions,
     *,
+    display: UpDisplay,
     is_named: bool,
     starts_dependencies: bool,
 ) -> int | _Prerequisites:
@@ -198,14 +202,14 @@ async def _run(
         if absent or plan.uploads:
             return _Prerequisites(absent, plan.uploads)
         with redirect_stdout(sys.stderr):
-            deploy = await Submitter(settings, client, plan, options).final_deploy()
+            deploy = await Submitter(settings, client, plan, options, display).final_deploy()
         await prepare_merges(client, project.name, plan.conflicts)
         deploy, warnings = _as_job(deploy, plan.deployed, job)
         echo_warnings([*plan.summary.warnings, *plan.conflicts.warnings(), *warnings])
         with explaining_refusals(plan.request, deploy.policy):
             changes = (await client.deploy_stack(deploy)).changes
         service_id = next(change.id for change in changes if change.kind == "service")
-        return await OneOffRun(settings, client, job, quiet=options.quiet).follow(service_id)
+        return await OneOffRun(settings, client, job, quiet=display.is_quiet).follow(service_id)
 
 
 def _check_folders(plan: ProjectPlan) -> None:

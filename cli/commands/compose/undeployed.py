@@ -26,9 +26,7 @@ async def warn_of_undeployed_files(
     owners = {stack_service_name(project.name, owner): owner for owner in running_services(project).values()}
     if not (keys := [key for name, key in owners.items() if name in names]):
         return
-    options = UpOptions(
-        services=keys, no_deps=True, no_build=True, pull="never", take_over=True, dry_run=True, quiet=True
-    )
+    options = UpOptions(services=keys, no_deps=True, no_build=True, pull="never", take_over=True, dry_run=True)
     try:
         summary = (await plan_project(settings, client, project, options)).summary
     except (SwarmError, OSError) as error:  # a restart must also work while the project's files are broken

@@ -1,6 +1,7 @@
 """`pyswarm node update`, `promote`, `demote` and `rm`."""
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
+from functools import partial
 
 import click
 from msgspec import Struct
@@ -8,8 +9,7 @@ from msgspec.structs import replace
 
 from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.local.local_only import require_inside_node
-from pyswarm.cli.client.nodes.node_loss import change_request, predict_cost
-from pyswarm.cli.client.run import run
+from pyswarm.cli.client.run import run, run_with
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.confirmation import confirm, is_typed_at_shell, yes_option
@@ -19,28 +19,22 @@ from pyswarm.cli.commands.shared import (
     change_each,
     echo_each_failure,
     echo_stderr,
-    echo_warnings,
     run_for_each,
 )
 from pyswarm.cli.flags.labels import parse_labels
 from pyswarm.cli.flags.types import AVAILABILITY, ROLE, TIMEOUT
 from pyswarm.cli.flags.waiting import is_wait_requested, wait_options
-from pyswarm.cli.library.optimistic_update import update_with_retry
-from pyswarm.cli.library.waits.roles import wait_for_roles
+from pyswarm.cli.library.nodes.changes import change_node, plan_change, remove_node, wait_for_role
 from pyswarm.cli.library.waits.tasks import wait_until_drained
 from pyswarm.cli.settings import Settings
-from pyswarm.cli.view.cluster.node_loss import cost_warnings, demotion_note, stops_service
-from pyswarm.cli.view.services.moved_files import moved_files_notice
 from pyswarm.common.node.addresses import machine_addresses
 from pyswarm.common.node.advertising import advertise_options
 from pyswarm.common.node.data_path_options import data_path_address
 from pyswarm.common.node.manager_ports import split_port_flags
-from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError
-from pyswarm.proto.model.node_loss import NodeLossReport
+from pyswarm.proto.errors import NotFound, Problem, SwarmError
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.spec import NodeSpec
-from pyswarm.proto.model.states import Availability, NodeState, Role
-from pyswarm.proto.v1.control_pb2 import ExplainNodeLossRequest
+from pyswarm.proto.model.states import Availability, Role
 
 _role_wait_options = wait_options("the role takes effect")
 
@@ -175,30 +169,21 @@ class _SpecChange(Struct, frozen=True, kw_only=True):
         return spec
 
 
-def _confirm_drain(settings: Settings, name: str, change: _SpecChange) -> list[str]:
+def _confirm_drain(settings: Settings, name: str, change: _SpecChange) -> Sequence[Problem]:
     """Ask whether to go on if a service would or may stay down. Return the warnings that the question has shown."""
+    plan = run_with(connect(settings), lambda client: plan_change(client, name, change.apply))
+    if not plan.is_risky:
+        return ()
 
-    async def predict() -> NodeLossReport | None:
-        async with connect(settings) as client:
-            node = await client.node(name)
-            if node.spec.availability is Availability.DRAIN:
-                return None
-            return await predict_cost(client, change_request({node.id: change.apply(node.spec)}))
-
-    report = run(predict())
-    if report is None or not stops_service(report.losses[0]):
-        return []
-
-    warnings = list(cost_warnings(report))
-    confirm("\n".join([f"If node {name} is drained:", *(f"  {warning}" for warning in warnings)]), yes=False)
-    return warnings
+    confirm("\n".join([f"If node {name} is drained:", *(f"  {warning}" for warning in plan.warnings)]), yes=False)
+    return plan.warnings
 
 
 async def _write_spec(
     settings: Settings,
     name: str,
     change: _SpecChange,
-    shown_warnings: Collection[str],
+    shown_warnings: Sequence[Problem],
     *,
     waits_for_role: bool,
     waits_for_drain: bool,
@@ -206,7 +191,7 @@ async def _write_spec(
     async with connect(settings) as client:
         # Ask first: a demoted manager soon stops answering.
         connected_id = "" if change.role is None else (await client.info()).node_id
-        node = await update_node_spec(client, name, change.apply, shown_warnings)
+        node = await change_node(client, name, change.apply, shown=shown_warnings)
 
         if change.role is not None and waits_for_role:
             errors = await _wait_for_role(client, [node], change.role, connected_id)
@@ -241,20 +226,7 @@ def demote(settings: Settings, detach: bool, names: Sequence[str]) -> None:
 @click.argument("names", metavar="NODE...", nargs=-1, required=True)
 @pass_settings
 def remove(settings: Settings, force: bool, names: Sequence[str]) -> None:
-    async def remove_one(client: ControlClient, name: str) -> None:
-        node = await client.node(name)
-        report = await predict_cost(client, ExplainNodeLossRequest(nodes=[node.id]))
-        warnings = [f"without {name}, {warning}" for warning in cost_warnings(report, with_remedies=False)]
-        try:
-            await client.remove_node(node.id, force=force)
-        except FailedPrecondition:
-            # Show what --force would cost. The refusal of a node that is down names its data itself.
-            if node.status.state is NodeState.READY and node.role is Role.WORKER:
-                echo_warnings(warnings)
-            raise
-        echo_warnings(warnings)
-
-    change_each(connect(settings), names, remove_one)
+    change_each(connect(settings), names, partial(remove_node, force=force))
 
 
 def _set_role(settings: Settings, names: Sequence[str], role: Role, *, detach: bool) -> None:
@@ -262,7 +234,7 @@ def _set_role(settings: Settings, names: Sequence[str], role: Role, *, detach: b
         async with connect(settings) as client:
 
             async def write_one(name: str) -> tuple[str, Node]:
-                return name, await update_node_spec(client, name, lambda spec: replace(spec, role=role))
+                return name, await change_node(client, name, lambda spec: replace(spec, role=role))
 
             connected_id = (await client.info()).node_id
             ordered = await _connected_manager_last(client, names) if role is Role.WORKER else names
@@ -279,10 +251,8 @@ def _set_role(settings: Settings, names: Sequence[str], role: Role, *, detach: b
 async def _wait_for_role(
     client: ControlClient, nodes: Sequence[Node], role: Role, connected_id: str
 ) -> dict[str, SwarmError]:
-    changed = [replace(node, spec=replace(node.spec, role=role)) for node in nodes]
-    demotes_self = role is Role.WORKER and any(node.id == connected_id for node in nodes)
     async with background_wait():
-        return await wait_for_roles(client, changed, demotes_self=demotes_self)
+        return await wait_for_role(client, nodes, role, connected_id=connected_id)
 
 
 async def _connected_manager_last(client: ControlClient, names: Sequence[str]) -> Sequence[str]:
@@ -299,34 +269,3 @@ def _role_message(name: str, before: Node, role: Role) -> str:
     if role is Role.MANAGER:
         return f"Node {name} promoted to a manager in the swarm."
     return f"Manager {name} demoted in the swarm."
-
-
-async def update_node_spec(
-    client: ControlClient, name: str, change: Callable[[NodeSpec], NodeSpec], shown_warnings: Collection[str] = ()
-) -> Node:
-    """Apply `change` to the node's spec, write it if it differs, and return the node as it was before."""
-
-    async def write(current: Node) -> Node:
-        spec = change(current.spec)
-        if spec != current.spec:
-            # Ask first: a demoted manager soon stops answering.
-            report = await predict_cost(client, change_request({current.id: spec}))
-            files_notice = await _files_notice(client, current, report)
-            await client.update_node(current, spec)
-            echo_warnings(warning for warning in cost_warnings(report) if warning not in shown_warnings)
-            if files_notice:
-                echo_stderr(files_notice)
-            is_demotion = current.spec.role is Role.MANAGER and spec.role is Role.WORKER
-            if is_demotion and (note := demotion_note(report.losses[0].quorum)):
-                echo_stderr(note)
-        return current
-
-    return await update_with_retry(lambda: client.node(name), write)
-
-
-async def _files_notice(client: ControlClient, node: Node, report: NodeLossReport) -> str:
-    moving_ids = {service.service_id for service in report.losses[0].services if service.destinations}
-    if not moving_ids:
-        return ""
-    listing = await client.tasks(node_ids=[node.id])
-    return moved_files_notice(listing, (task for task in listing.tasks if task.service_id in moving_ids))

@@ -6,8 +6,7 @@ from typing import Any
 
 import click
 
-from pyswarm.cli.client.control import ControlClient, connect
-from pyswarm.cli.client.nodes.requirements import unmet_needs
+from pyswarm.cli.client.control import connect
 from pyswarm.cli.commands.following import follow_unless_detached, run_and_follow
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.flags.env_file import parse_env_file
@@ -15,8 +14,7 @@ from pyswarm.cli.flags.privileges import inline_seccomp_profiles
 from pyswarm.cli.flags.service_spec import new_spec
 from pyswarm.cli.flags.values import parse_preference
 from pyswarm.cli.input_files import read_text
-from pyswarm.cli.library.services.image_pinning import pin_images
-from pyswarm.cli.library.services.registry_auth import logins_to_send
+from pyswarm.cli.library.services.creation import submit_service
 from pyswarm.cli.library.waits.lab_ports import check_lab_ports
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.images.local_images import split_reference
@@ -24,9 +22,7 @@ from pyswarm.common.clients.image_pinning import ALWAYS, NEVER
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.rules.convergence.model import Goal
 from pyswarm.common.specs.constraint import preference_warnings
-from pyswarm.common.specs.port_notices import default_access_notices
 from pyswarm.common.validation.specs import validate_service_spec
-from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.spec import ServiceSpec
 
 
@@ -63,17 +59,6 @@ async def _create(
         routed = [spec.name] if spec.endpoint_spec.routes else []
         await follow_unless_detached(client, [Goal(service.id, spec.name)], detach=detach, quiet=quiet, routed=routed)
         await check_lab_ports(settings, client, [service.id])
-
-
-async def submit_service(
-    settings: Settings, client: ControlClient, spec: ServiceSpec, *, resolve: str, with_logins: bool
-) -> Service:
-    logins = await logins_to_send(settings, [spec]) if with_logins else {}
-    (spec,) = await pin_images(settings, client, [spec], when=resolve, logins=logins)
-    echo_warnings(await unmet_needs(client, [spec]))
-    created = await client.create_service(spec, logins=logins)
-    echo_warnings(default_access_notices(None, created))
-    return created
 
 
 def _generate_name(image: str) -> str:

@@ -14,6 +14,7 @@ _LAZY = {
     "top": Lazy(".tasks.top:top", "Display the running processes of a task on any node."),
     "logs": Lazy(".services.logs:logs", "Fetch the logs of a service or task."),
     "rebalance": Lazy(".services.rebalance:rebalance", "Spread the tasks of services evenly over their nodes."),
+    "restart": Lazy(".services.changes:restart", "Replace a service's tasks, or run a job again."),
     "rollback": Lazy(".services.changes:rollback", "Revert a service to its previous configuration."),
     "scale": Lazy(".services.changes:scale", "Scale one or more replicated services."),
     "update": Lazy(".services.update:update", "Update a service and wait for it to converge."),
@@ -25,18 +26,14 @@ _LAZY = {
 }
 _HEADINGS = (
     Heading("Inspect services", "ls ps logs inspect stats"),
-    Heading("Change services", "create update scale rollback rebalance rm"),
+    Heading("Change services", "create update scale restart rollback rebalance rm"),
     Heading("Work with a running task", "exec cp port-forward top attach"),
 )
-_ALTERNATIVES = {
-    "restart": "Use `pyswarm service update --force SERVICE`, or `pyswarm compose restart` in a project's folder."
-}
 
 
 service = CommandGroup(
     "service",
     lazy=_LAZY,
     headings=_HEADINGS,
-    alternatives=_ALTERNATIVES,
     help="Manage services: containers, called tasks, that the cluster keeps running.",
 )

@@ -1,49 +1,27 @@
 """`pyswarm stack deploy` and `stack config`: the commands that read Compose files or manifests, apart from `plan`."""
 
-from collections.abc import Sequence
-
 import click
-from msgspec.structs import replace
 
-from pyswarm.cli.client.control import ControlClient, connect
-from pyswarm.cli.client.nodes.requirements import unmet_needs
+from pyswarm.cli.client.control import connect
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands import pass_settings
-from pyswarm.cli.commands.following import run_and_follow
-from pyswarm.cli.commands.shared import echo_warnings
-from pyswarm.cli.commands.stacks.plan import echo_plan
+from pyswarm.cli.commands.following import TerminalProgress, background_wait, run_and_follow
+from pyswarm.cli.commands.stacks.options import input_options, prune_option, resolve_image_option, secrets_option
+from pyswarm.cli.commands.stacks.plan import echo_changes, echo_plan
 from pyswarm.cli.compose import merged_text, tree_text
 from pyswarm.cli.flags.service_options import registry_auth_option
 from pyswarm.cli.flags.waiting import wait_options
-from pyswarm.cli.library.projects.git_commit import commit_of
-from pyswarm.cli.library.services.image_pinning import pin_stack_images, resolve_image_option
-from pyswarm.cli.library.services.registry_auth import logins_to_send
-from pyswarm.cli.library.stacks.compose_files import (
-    echo_changes,
-    environment_with,
-    parse_texts,
-    prune_option,
-    relative_reader,
-)
-from pyswarm.cli.library.stacks.inputs import TRANSLATED_HEADER, Inputs, input_options, parse_sources, read_sources
-from pyswarm.cli.library.stacks.networks import unmet_fixed_addresses, without_implied_network_on_windows
+from pyswarm.cli.library.stacks.compose_files import environment_with, parse_texts, relative_reader
+from pyswarm.cli.library.stacks.deploy import submit_stack
+from pyswarm.cli.library.stacks.inputs import TRANSLATED_HEADER, Inputs, parse_sources, read_sources
 from pyswarm.cli.library.stacks.request import (
     StackRequest,
-    adapt_to_cluster,
-    deploy_of,
-    explaining_refusals,
-    policy_of,
     read_request,
-    secrets_option,
 )
 from pyswarm.cli.library.waits.lab_ports import check_lab_ports
 from pyswarm.cli.library.waits.releases import follow_release
 from pyswarm.cli.output import echo_document
-from pyswarm.cli.records import ServiceRow, StackResult
 from pyswarm.cli.settings import Settings
-from pyswarm.common.specs.port_access import usual_program
-from pyswarm.common.specs.port_notices import default_access_notices
-from pyswarm.proto.model.releases import ReleaseOptions
 
 
 @click.command(
@@ -125,42 +103,6 @@ async def _deploy(
         result = await submit_stack(settings, client, request, prune=prune, resolve=resolve, with_logins=with_logins)
         echo_changes(result.changes)
         if not detach:
-            await follow_release(client, request.name, result, quiet=quiet)
+            async with background_wait():
+                await follow_release(client, request.name, result, TerminalProgress(quiet=quiet))
         await check_lab_ports(settings, client, [change.id for change in result.changes])
-
-
-async def submit_stack(
-    settings: Settings,
-    client: ControlClient,
-    request: StackRequest,
-    *,
-    prune: bool,
-    resolve: str,
-    with_logins: bool,
-) -> StackResult:
-    """Submit the release, and print the warnings about it."""
-    name = request.name
-    rows = await client.services(stack=name)
-    parsed = await adapt_to_cluster(client, request)
-    logins = await logins_to_send(settings, parsed.services) if with_logins else {}
-    services = await pin_stack_images(settings, client, parsed.services, rows, when=resolve, logins=logins)
-    services = without_implied_network_on_windows(services, parsed)
-    unmet = await unmet_needs(client, services)
-    echo_warnings(unmet)
-    echo_warnings(await unmet_fixed_addresses(client, services, parsed, rows))
-    policy = await policy_of(client, request)
-    stack_deploy = deploy_of(request, services, networks=parsed.networks, rows=rows, policy=policy, prune=prune)
-    commit = commit_of(request.directory) if request.directory else ""
-    options = ReleaseOptions(commit=commit, tolerates_crashes=request.is_from_manifests)
-    with explaining_refusals(request, policy):
-        result = await client.releases.submit(replace(stack_deploy, logins=logins, options=options))
-    echo_warnings(warning for warning in result.warnings if warning not in unmet)
-    if any(usual_program(port) for spec in services for port in spec.endpoint_spec.ports):
-        echo_warnings(_port_notices(before=rows, after=await client.services(stack=name)))
-    return result
-
-
-def _port_notices(*, before: Sequence[ServiceRow], after: Sequence[ServiceRow]) -> list[str]:
-    """Unlike `up`, this command shows no plan that would name the ports which it keeps private."""
-    stored = {row.service.id: row.service for row in before}
-    return [text for row in after for text in default_access_notices(stored.get(row.service.id), row.service)]

@@ -8,12 +8,12 @@ from pyswarm.cli.client.run import query_with, run_with
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.confirmation import yes_option
-from pyswarm.cli.commands.following import background_wait, run_and_follow
+from pyswarm.cli.commands.following import TerminalProgress, background_wait, run_and_follow
 from pyswarm.cli.commands.hand_changes import confirm_overwriting
-from pyswarm.cli.commands.shared import echo_list, echo_stderr, echo_warnings, format_option, quiet_option
-from pyswarm.cli.commands.stacks.plan import echo_stack_plan
+from pyswarm.cli.commands.shared import echo_list, echo_stderr, format_option, quiet_option
+from pyswarm.cli.commands.stacks.plan import echo_changes, echo_stack_plan
 from pyswarm.cli.flags.waiting import wait_options, wait_timeout_option
-from pyswarm.cli.library.stacks.compose_files import echo_changes
+from pyswarm.cli.library.stacks import releases
 from pyswarm.cli.library.volumes.kept_warnings import warning_about_kept_files
 from pyswarm.cli.library.waits.releases import follow_release, wait_for_end
 from pyswarm.cli.settings import Settings
@@ -78,14 +78,15 @@ def rollback(settings: Settings, to: int | None, dry_run: bool, detach: bool, qu
         async with connect(settings) as client:
             services = [] if detach else [row.service for row in await client.services(stack=name)]
             async with warning_about_kept_files(client, services):
-                result = await client.releases.rollback(name, to=to or 0)
-                echo_warnings(result.warnings)
+                result = await releases.roll_back(client, name, to=to or 0)
                 echo_changes(result.changes)
                 if not detach:
-                    await follow_release(client, name, result, quiet=quiet)
+                    async with background_wait():
+                        await follow_release(client, name, result, TerminalProgress(quiet=quiet))
 
     if dry_run:
-        echo_stack_plan(query_with(connect(settings), lambda client: client.releases.plan_rollback(name, to=to or 0)))
+        plan = query_with(connect(settings), lambda client: releases.plan_rollback(client, name, to=to or 0))
+        echo_stack_plan(plan.planned)
     else:
         run_and_follow(roll_back(), status_command=f"pyswarm stack wait {name}")
 
@@ -110,13 +111,13 @@ def promote(
 
     async def submit(*, overwrites: bool) -> None:
         async with connect(settings) as client:
-            result = await client.releases.promote(source, name, release=number, reverts_hand_changes=overwrites)
-            echo_warnings(result.warnings)
+            result = await releases.promote(client, source, name, release=number, overwrites_hand_changes=overwrites)
             echo_changes(result.changes)
             if not result.changes:
                 click.echo(escape_line(f"Stack {name} has these images already."))
             if not detach:
-                await follow_release(client, name, result, quiet=quiet)
+                async with background_wait():
+                    await follow_release(client, name, result, TerminalProgress(quiet=quiet))
 
     plan = query_with(connect(settings), lambda client: client.releases.plan_promotion(source, name, release=number))
     if dry_run:
@@ -142,7 +143,7 @@ def wait(settings: Settings, quiet: bool, name: str, number: int | None) -> None
                 raise NotFound(message, remedy=f"`pyswarm stack history {name}` lists those that are kept.")
 
             async with background_wait():
-                status = await wait_for_end(client, name, number or numbers[-1], quiet=quiet)
+                status = await wait_for_end(client, name, number or numbers[-1], TerminalProgress(quiet=quiet))
             if error := error_of(name, status):
                 raise error
             click.echo(escape_line(f"The {describe_release(name, status)}."))
@@ -166,7 +167,7 @@ def abort(settings: Settings, detach: bool, quiet: bool, name: str, number: int 
             if detach:
                 return
             async with background_wait():
-                status = await wait_for_end(client, name, aborted, quiet=quiet)
+                status = await wait_for_end(client, name, aborted, TerminalProgress(quiet=quiet))
 
             has_failed_undo = status.phase == Phase.FAILED and status.stage and status.note
             if has_failed_undo and (error := error_of(name, status)):
@@ -185,12 +186,8 @@ def abort(settings: Settings, detach: bool, quiet: bool, name: str, number: int 
 @click.argument("name", metavar="STACK")
 @pass_settings
 def lock(settings: Settings, reason: str, name: str) -> None:
-    stack = run_with(connect(settings), lambda client: client.releases.lock(name, reason))
+    run_with(connect(settings), lambda client: releases.lock(client, name, reason))
     click.echo(escape_line(name))
-    echo_warnings(
-        f"{describe_release(name, status)}, and goes on.\nTo undo it: `pyswarm stack abort {name} {status.number}`."
-        for status in stack.unfinished
-    )
 
 
 @click.command(cls=Command, help="Accept deploys of a stack again, whoever has locked it.")

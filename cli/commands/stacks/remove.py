@@ -13,8 +13,8 @@ from pyswarm.cli.commands.shared import (
     echo_stderr,
     run_for_names,
 )
+from pyswarm.cli.commands.stacks.plan import echo_changes
 from pyswarm.cli.flags.waiting import is_wait_requested, wait_options
-from pyswarm.cli.library.stacks.compose_files import echo_changes
 from pyswarm.cli.library.waits.tasks import wait_until_stopped
 from pyswarm.cli.settings import Settings
 from pyswarm.proto.errors import NotFound

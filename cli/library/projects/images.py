@@ -2,15 +2,17 @@
 
 import dataclasses
 import os
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
+from typing import Any
 
 from msgspec.structs import replace
 
+from pyswarm.cli import notices
 from pyswarm.cli.client.builds.build import Offered
-from pyswarm.cli.client.builds.remote_build import RemoteBuilder, list_cluster_images
+from pyswarm.cli.client.builds.remote_build import RemoteBuilder, RemoteBuildResult, list_cluster_images
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.flags.build import SECRET_BYTES_MAX, agents_of
 from pyswarm.cli.library.projects.building.build_inputs import (
@@ -27,15 +29,21 @@ from pyswarm.cli.library.projects.building.dockerfile_reads import named_registr
 from pyswarm.cli.library.projects.building.folder_increments import make_incremental, remember_build
 from pyswarm.cli.library.projects.building.untracked_label import untracked_label
 from pyswarm.cli.library.projects.mounts.volume_contents import is_seed_image
-from pyswarm.cli.progress.build_display import BuildDisplay
 from pyswarm.cli.settings import Settings
+from pyswarm.cli.view.images.build_progress import BuildLines
 from pyswarm.common.dockerfile.urls import IMAGE, repository_of
 from pyswarm.common.entropy import SYSTEM_ENTROPY
+from pyswarm.common.printable import escape_text
 from pyswarm.common.values.image_reference import without_digest
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, SwarmError
 from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, images_of, map_containers, map_mount_images
 from pyswarm.proto.v1 import build_pb2 as pb
 from pyswarm.proto.v1 import layers_pb2, types_pb2
+
+OnOutput = Callable[[pb.BuildOutput], None]
+RunBuild = Callable[[OnOutput], Coroutine[Any, Any, RemoteBuildResult]]
+FollowBuild = Callable[[str, RunBuild], Awaitable[RemoteBuildResult]]
+"""Runs the build of the image with this name."""
 
 _SALT_LABEL = "com.pyswarm.image.salt"
 
@@ -187,6 +195,24 @@ def _addresses(bases: Mapping[str, str], references: Mapping[str, str]) -> dict[
     }
 
 
+async def build_quietly(name: str, run: RunBuild) -> RemoteBuildResult:
+    """Pass on a build's warnings. The last output of a step that fails becomes a note of the exception."""
+    lines = BuildLines()
+
+    def on_output(output: pb.BuildOutput) -> None:
+        if output.warning:
+            notices.warn(f"{name}: {output.warning}")
+        else:
+            lines.plain(output.news)
+
+    try:
+        return await run(on_output)
+    except SwarmError as error:
+        if tail := lines.failure_tail():
+            error.add_note(escape_text("\n".join(tail)))
+        raise
+
+
 async def build_images(
     settings: Settings,
     client: ControlClient,
@@ -194,12 +220,12 @@ async def build_images(
     *,
     pull: bool = False,
     no_cache: bool = False,
-    progress: str = "auto",
+    follow: FollowBuild = build_quietly,
     amend: Callable[[ImageBuild], ImageBuild] = lambda build: build,
 ) -> dict[str, str]:
     """Build the missing images on a node, and return the pinned references of all. No service is changed.
 
-    With `pull`, a base image that cannot be pulled fails the build. `progress` is auto, plain, tty or quiet.
+    With `pull`, a base image that cannot be pulled fails the build. `follow` runs each build, and may show it.
     `amend` changes a build but not the digest of its inputs, so that `up` takes the image for that of the files.
     Raises SwarmError.
     """
@@ -219,14 +245,14 @@ async def build_images(
             # A seed is copied whole, so it must not contain deleted files.
             if status.folder is not None and not is_seed_image(build.stack, name):
                 inputs, image = make_incremental(name, request, inputs, status.stored.values())
-                references[name] = await _build(builder, build, request, inputs, progress)
+                references[name] = await _build(builder, build, request, inputs, follow)
                 remember_build(name, references[name], image)
                 continue
             try:
-                references[name] = await _build(builder, build, request, inputs, progress)
+                references[name] = await _build(builder, build, request, inputs, follow)
             except UnexpectedRead:
                 inputs = read_inputs(status.recipe, addresses, whole_context=True)
-                references[name] = await _build(builder, build, request, inputs, progress)
+                references[name] = await _build(builder, build, request, inputs, follow)
     return references
 
 
@@ -258,7 +284,7 @@ def build_request(recipe: Recipe, addresses: Mapping[str, str], inputs: Inputs) 
 
 
 async def _build(
-    builder: RemoteBuilder, build: ImageBuild, request: pb.BuildRequest, inputs: Inputs, progress: str
+    builder: RemoteBuilder, build: ImageBuild, request: pb.BuildRequest, inputs: Inputs, follow: FollowBuild
 ) -> str:
     secrets = {secret.id: value for secret in build.secrets if (value := _read_secret(secret, build)) is not None}
     agents = agents_of(build.ssh, build.environment)
@@ -269,18 +295,14 @@ async def _build(
         agents.setdefault("default", build.environment["SSH_AUTH_SOCK"])
     request.secrets[:], request.ssh[:] = list(secrets), list(agents)
     offered = Offered(directories=inputs.directories, secrets=secrets, agents=agents)
-    display = BuildDisplay(progress)
-    display.echo([f"Building {build.name}"] if progress != "quiet" else ())
-    result = await display.follow(
-        builder.build(
-            request,
-            offered,
-            display.update,
-            registries=named_registries(request),
-            stack=build.stack,
-            inputs_digest=inputs.digest,
+
+    def run(on_output: OnOutput) -> Coroutine[Any, Any, RemoteBuildResult]:
+        registries = named_registries(request)
+        return builder.build(
+            request, offered, on_output, registries=registries, stack=build.stack, inputs_digest=inputs.digest
         )
-    )
+
+    result = await follow(build.name, run)
     return result.images[0].reference
 
 

@@ -1,4 +1,4 @@
-"""The CLI's side of image pinning: its option, its connections and its messages.
+"""The client's side of image pinning: its connections and its messages.
 
 The rules are in `common/clients/image_pinning.py`, which the engine uses too.
 """
@@ -6,19 +6,16 @@ The rules are in `common/clients/image_pinning.py`, which the engine uses too.
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext
 from functools import partial
-from typing import Any, Protocol
+from typing import Protocol
 
-import click
-
+from pyswarm.cli import notices
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.local.local_only import own_node_record, reaches_node
 from pyswarm.cli.client.local.runtime import runtime_channel
-from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.records import ServiceRow
 from pyswarm.cli.settings import Settings
 from pyswarm.common.clients.image_offers import ResolvedImage
-from pyswarm.common.clients.image_pinning import ALWAYS, CHANGED, NEVER, ImagePinner
-from pyswarm.common.printable import escape_text
+from pyswarm.common.clients.image_pinning import ALWAYS, ImagePinner
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.logins import Login
 from pyswarm.proto.model.spec import ServiceSpec
@@ -28,19 +25,15 @@ OnResolved = Callable[[Mapping[str, ResolvedImage]], None]
 """Receives the result for each tag that was looked up."""
 
 
-class Echo(Protocol):
+class Report(Protocol):
     def __call__(self, message: str, *, is_warning: bool) -> None: ...
 
 
-def _echo(message: str, *, is_warning: bool) -> None:
-    # The message may quote a registry, and a program that uses `cli/api` has no escaping streams.
-    echo_stderr(escape_text(f"Warning: {message}" if is_warning else message))
-
-
-def resolve_image_option(command: Callable[..., Any]) -> Callable[..., Any]:
-    text = "When to query the registry to resolve image digests"
-    kind = click.Choice([ALWAYS, CHANGED, NEVER])
-    return click.option("--resolve-image", type=kind, default=ALWAYS, show_default=True, help=text)(command)
+def _report(message: str, *, is_warning: bool) -> None:
+    if is_warning:
+        notices.warn(message)
+    else:
+        notices.note(message)
 
 
 async def pin_stack_images(
@@ -52,7 +45,7 @@ async def pin_stack_images(
     when: str,
     dry_run: bool = False,
     logins: Mapping[str, Login] | None = None,
-    echo: Echo = _echo,
+    report: Report = _report,
     on_resolved: OnResolved | None = None,
 ) -> tuple[ServiceSpec, ...]:
     """Like `pin_images`, for a stack whose current services are `rows`.
@@ -72,7 +65,7 @@ async def pin_stack_images(
         dry_run=dry_run,
         adds_platforms=is_mixed,
         logins=logins,
-        echo=echo,
+        report=report,
         on_resolved=on_resolved,
     )
 
@@ -87,10 +80,10 @@ async def pin_images(
     dry_run: bool = False,
     adds_platforms: bool = True,
     logins: Mapping[str, Login] | None = None,
-    echo: Echo = _echo,
+    report: Report = _report,
     on_resolved: OnResolved | None = None,
 ) -> tuple[ServiceSpec, ...]:
-    """Call `ImagePinner.pin` and print its messages. Raises InvalidReference."""
+    """Call `ImagePinner.pin` and report its messages. Raises InvalidReference."""
     has_node = settings.context is None or reaches_node(settings)
 
     def node_id() -> str:
@@ -107,9 +100,9 @@ async def pin_images(
     )
     result = await pinner.pin(specs, deployed=deployed, when=when, dry_run=dry_run, adds_platforms=adds_platforms)
     for note in result.notes:
-        echo(note, is_warning=False)
+        report(note, is_warning=False)
     for warning in result.warnings:
-        echo(warning, is_warning=True)
+        report(warning, is_warning=True)
     if on_resolved is not None:
         on_resolved(result.resolved)
     return result.specs

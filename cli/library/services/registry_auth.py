@@ -2,8 +2,8 @@
 
 from collections.abc import Iterable, Sequence
 
+from pyswarm.cli import notices
 from pyswarm.cli.client.builds.registry_logins import find_callers_login
-from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.settings import Settings
 from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.proto.model.logins import ANONYMOUS, Login
@@ -20,7 +20,7 @@ async def logins_to_send(settings: Settings, specs: Sequence[ServiceSpec]) -> di
     if not logins:
         names = ", ".join(_registries(images))
         command = "pyswarm login" if settings.context is None else "docker login"
-        echo_warnings([f"--with-registry-auth found no login for {names}: run `{command}` first if it needs one"])
+        notices.warn(f"--with-registry-auth found no login for {names}: run `{command}` first if it needs one")
     return logins
 
 
@@ -34,4 +34,4 @@ def _registries(images: Iterable[str]) -> list[str]:
 
 
 async def _find(settings: Settings, registry: str) -> Login:
-    return await find_callers_login(settings, registry, warn=lambda message: echo_warnings([message]))
+    return await find_callers_login(settings, registry, warn=notices.warn)

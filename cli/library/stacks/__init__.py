@@ -1,1 +1,1 @@
-"""Operations on stacks: read stack files and manifests, deploy, roll back, stop and remove."""
+"""Operations on stacks: read stack files and manifests, deploy, roll back, abort and lock."""

@@ -1,27 +1,19 @@
-"""Read Compose files and the files that they reference, and print a stack's changes. Shared by the stack commands."""
+"""Read Compose files and the files that they reference. inputs.py also reads manifests."""
 
 import os
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache
 from pathlib import Path
 
-import click
-
-from pyswarm.cli.commands.shared import echo_warnings
+from pyswarm.cli import notices
 from pyswarm.cli.compose import StackData, StackFile, parse_dot_env, parse_stack
 from pyswarm.cli.compose.dot_env import Variables
 from pyswarm.cli.compose.loader.limits import CHARACTERS_MAX
 from pyswarm.cli.input_files import read_bytes, read_text
 from pyswarm.cli.library.stacks.unread_dot_env import parse_beside_dot_env
-from pyswarm.cli.records import StackChange
 from pyswarm.common.validation.secrets_configs import CONFIG_BYTES_MAX
 from pyswarm.proto.errors import InvalidArgument, InvalidStackFile
 from pyswarm.proto.model.spec import ConfigSpec, SecretSpec
-
-_ACTION_VERBS = {"created": "Creating", "updated": "Updating", "converted": "Converting", "removed": "Removing"}
-
-
-prune_option = click.option("--prune", is_flag=True, help="Prune services that are no longer referenced")
 
 
 def environment_with(env_files: Sequence[str]) -> Mapping[str, str]:
@@ -43,9 +35,7 @@ def parse_texts(
     *,
     has_env_files: bool,
 ) -> StackFile:
-    """Parse what `read_named_texts` has read, and print its warnings. Raises InvalidStackFile, InvalidArgument,
-    OSError.
-    """
+    """Parse what `read_named_texts` has read, and warn about it. Raises InvalidStackFile, InvalidArgument, OSError."""
     directory, read_text = _base_directory(files), cache(relative_reader(files))
 
     def parse(variables: Mapping[str, str]) -> StackFile:
@@ -54,7 +44,7 @@ def parse_texts(
 
     # With `--env-file`, Docker Compose does not read `.env` either.
     parsed = parse(environment) if has_env_files else parse_beside_dot_env(parse, environment, directory / ".env")
-    echo_warnings(parsed.warnings)
+    notices.warn_each(parsed.warnings)
     return parsed
 
 
@@ -74,17 +64,6 @@ def secrets_and_configs_of(parsed: StackFile, files: Sequence[str]) -> tuple[lis
     secrets = [SecretSpec(d.name, d.labels, _content(d, files), d.template_driver) for d in parsed.secrets]
     configs = [ConfigSpec(d.name, d.labels, _content(d, files), d.template_driver) for d in parsed.configs]
     return secrets, configs
-
-
-def echo_changes(changes: Sequence[StackChange]) -> None:
-    for change in changes:
-        if change.action in _ACTION_VERBS:
-            click.echo(f"{_ACTION_VERBS[change.action]} {change.kind} {change.name}")
-        elif change.action == "kept":
-            reason = ": others use it" if change.kind == "network" else ""
-            click.echo(f"{change.kind.title()} {change.name} is kept{reason}")
-        elif change.kind != "network":  # an existing network is never changed
-            click.echo(f"{change.kind.title()} {change.name} is {change.action}")
 
 
 def _read_named_text(file: str) -> tuple[str, str]:

@@ -1,17 +1,15 @@
 """Read the inputs of `-c`: Compose files, or Kubernetes manifests in files, directories and standard input."""
 
-import functools
 import os
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from itertools import islice
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
-import click
 from msgspec import Struct
 
-from pyswarm.cli.commands.shared import echo_warnings
+from pyswarm.cli import notices
 from pyswarm.cli.compose import StackFile, parse_tree
 from pyswarm.cli.compose.document import Node, Scalar, Table
 from pyswarm.cli.compose.loader import parse_documents
@@ -53,51 +51,8 @@ class Sources(Struct, frozen=True):
     manifests: Sequence[Node] = ()
 
 
-_OPTIONS: Final = (
-    click.option(
-        "-c",
-        "--compose-file",
-        "files",
-        multiple=True,
-        required=True,
-        metavar="FILE",
-        help="Path to a Compose file, a Kubernetes manifest or a directory of manifests, or `-` to read from stdin",
-    ),
-    click.option(
-        "--env-file",
-        "env_files",
-        multiple=True,
-        metavar="FILE",
-        help="Read variables for interpolation from a file like `.env`; the environment takes precedence",
-    ),
-    click.option("-R", "--recursive", is_flag=True, help="Also read the manifests in subdirectories"),
-    click.option(
-        "-n",
-        "--namespace",
-        default="",
-        metavar="NAME",
-        help="Namespace for manifests that do not set one (default: default)",
-    ),
-    click.option(
-        "--network", "networks", multiple=True, metavar="NAME", help="Also attach the manifests' workloads to a network"
-    ),
-    click.option("--skip", "skips", multiple=True, metavar="KIND[/NAME]", help="Skip objects in the manifests"),
-)
-
-
-def input_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the options of `Inputs`, and pass them to the command as `inputs`."""
-
-    @functools.wraps(command)
-    def with_inputs(*args: Any, **options: Any) -> Any:
-        inputs = Inputs(**{name: options.pop(name) for name in Inputs.__struct_fields__})
-        return command(*args, inputs=inputs, **options)
-
-    return functools.reduce(lambda decorated, option: option(decorated), reversed(_OPTIONS), with_inputs)
-
-
 def read_sources(inputs: Inputs) -> Sources:
-    """Read the files, and print warnings about them. Raises InvalidStackFile, InvalidArgument, OSError."""
+    """Read the files, and warn about them. Raises InvalidStackFile, InvalidArgument, OSError."""
     warnings: list[str] = []
     compose_texts: list[tuple[str, str]] = []
     manifests: list[Node] = []
@@ -124,12 +79,12 @@ def read_sources(inputs: Inputs) -> Sources:
             "--env-file does not apply to Kubernetes manifests: variables in them are not interpolated",
             remedy="Fill them in first, for example with envsubst, Helm or Kustomize.",
         )
-    echo_warnings(warnings)
+    notices.warn_each(warnings)
     return Sources(manifests=manifests)
 
 
 def parse_sources(sources: Sources, inputs: Inputs, stack: str) -> StackFile:
-    """Return the stack, and print its warnings. Raises InvalidStackFile, InvalidArgument, OSError."""
+    """Return the stack, and warn about it. Raises InvalidStackFile, InvalidArgument, OSError."""
     if not sources.manifests:
         environment = environment_with(inputs.env_files)
         return parse_texts(sources.texts, inputs.files, stack, environment, has_env_files=bool(inputs.env_files))
@@ -138,7 +93,7 @@ def parse_sources(sources: Sources, inputs: Inputs, stack: str) -> StackFile:
     options = Options(stack, inputs.namespace, tuple(inputs.networks), tuple(inputs.skips))
     translation = translate(sources.manifests, options)
     parsed = parse_tree(translation.tree, stack=stack)
-    echo_warnings((*translation.warnings, *parsed.warnings))
+    notices.warn_each((*translation.warnings, *parsed.warnings))
     return parsed
 
 

@@ -9,14 +9,14 @@ from collections.abc import Collection, Sequence
 
 from msgspec.structs import replace
 
+from pyswarm.cli import notices
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.networking.networks import NetworksClient
-from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.compose import StackFile
 from pyswarm.cli.compose.fixed_addresses import fixed_address_warnings, fixed_addresses
-from pyswarm.cli.flags.networks import is_short_id
 from pyswarm.cli.records import ServiceRow
 from pyswarm.common.rules.node_support.windows import runs_only_on_windows
+from pyswarm.common.values.object_name import is_short_id
 from pyswarm.common.values.resolv_conf import EMBEDDED_DNS_ADDRESS
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.model.networks import BUILT_IN, NetworkSpec
@@ -81,8 +81,8 @@ def without_implied_network_on_windows(services: Sequence[ServiceSpec], parsed: 
         and runs_only_on_windows(spec.task_template)
     ]
     if names:
-        echo_stderr(
-            f"Warning: Windows nodes have no overlay networks, so the default network is skipped for "
+        notices.warn(
+            f"Windows nodes have no overlay networks, so the default network is skipped for "
             f"{', '.join(names)}. Service names do not resolve to or from there: use published ports."
         )
     return tuple(_for_windows(spec) if spec.name in names else spec for spec in services)
@@ -154,8 +154,8 @@ def _adapt_to_nodes(parsed: StackFile, unsupported: Sequence[Node]) -> StackFile
     with_networks = [spec for spec in parsed.services if spec.task_template.networks]
     detached = {spec.name for spec in with_networks if spec.task_template.networks[0].network_name not in BUILT_IN}
     if detached:
-        echo_stderr(
-            f"Warning: network {parsed.networks[0].name} is skipped, so the services cannot resolve each other "
+        notices.warn(
+            f"network {parsed.networks[0].name} is skipped, so the services cannot resolve each other "
             "by name: "
             f"{_no_overlay_reasons(unsupported)}. Repair or remove such nodes and deploy again, or add "
             "`networks: {default: {}}` to the file to create the network and run only on the other nodes."

@@ -1,18 +1,16 @@
 """Build the request that `stack deploy` and `up` send, and that `stack plan` evaluates."""
 
 import os
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any
 
-import click
 from msgspec import Struct
 from msgspec.structs import replace
 
+from pyswarm.cli import notices
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.networking.routes import RoutesClient
 from pyswarm.cli.client.nodes.requirements import passed_over
-from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.compose import StackFile
 from pyswarm.cli.compose.external import explicit_names
 from pyswarm.cli.compose.reader import Section
@@ -42,11 +40,6 @@ class StackRequest(Struct, frozen=True):
     is_from_manifests: bool
     directory: str = ""
     """That of its first file, or "" for standard input."""
-
-
-def secrets_option(command: Callable[..., Any]) -> Callable[..., Any]:
-    text = "If a secret's content has changed, keep the stored one or replace it with a new version"
-    return click.option("--secrets", "on_change", type=click.Choice(["keep", "replace"]), help=text)(command)
 
 
 def read_request(inputs: Inputs, name: str, on_change: str | None) -> StackRequest:
@@ -159,7 +152,7 @@ async def adapt_to_node_policies(client: ControlClient, parsed: StackFile) -> St
                 f"{warning_of[spec.name]}",
                 remedy="To run it with the default profile instead, remove the option from the file.",
             )
-    echo_warnings(warnings)
+    notices.warn_each(warnings)
     return replace(parsed, services=tuple(_without_keys(spec, keys.get(spec.name, ())) for spec in parsed.services))
 
 
@@ -173,7 +166,7 @@ async def adapt_wildcards(client: ControlClient, parsed: StackFile) -> StackFile
     if not _unserved_routes(parsed, ProxySpec()):
         return parsed
     unserved = _unserved_routes(parsed, (await RoutesClient(client.channel).proxy()).spec)
-    echo_warnings(
+    notices.warn_each(
         [
             f"{format_address(route)} is not routed: {route.host} needs a TLS Secret in the input, without "
             "cert-manager, or a DNS provider (`pyswarm proxy update --dns-provider`)"

@@ -1,1 +1,1 @@
-"""`up`: plan a Compose project against the cluster, decide what the user must be asked, and submit the release."""
+"""`up` and `down`: plan a Compose project against the cluster, return the questions, and carry the plan out."""

@@ -1,4 +1,4 @@
-"""Ask the nodes what a deploy would delete or replace in a project's folders, and let the user decide the conflicts.
+"""Ask the nodes what a deploy would delete or replace in a project's folders, and record who wins each conflict.
 
 A choice is stored with the volume, where the node's merge and later deploys find it.
 """
@@ -8,22 +8,18 @@ import os
 from collections.abc import Awaitable, Collection, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-import click
 from msgspec import Struct
 
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.storage.stack_volumes import StackVolume, query_folder
-from pyswarm.cli.commands.confirmation import has_terminal
-from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.library.projects.file_changes import describe_changes, still_present
 from pyswarm.cli.library.projects.images import ImageStatus
 from pyswarm.cli.library.projects.mounts import DeployedMounts, MountPlan
 from pyswarm.cli.library.projects.summary import FileChanges
-from pyswarm.common.printable import escape_line
-from pyswarm.proto.errors import FailedPrecondition, SwarmError
+from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.v1.runtime_pb2 import FolderConflict
 
-_NAMED_MAX: Final = 10
+NAMED_MAX: Final = 10
 _NOTES: Final = {
     FolderConflict.UNDECIDED: "Yours is deployed, and the node keeps the program's",
     FolderConflict.LOCAL: "Yours is deployed, as chosen earlier, and the node keeps the program's",
@@ -76,7 +72,7 @@ class Conflicts(Struct, frozen=True):
         notes = _NOTES | {FolderConflict.UNDECIDED: "`up` would ask which version to use"} if is_planned else _NOTES
         for winner, note in notes.items():
             if files := [conflict for conflict in self.files if conflict.winner == winner]:
-                yield f"both you and a program have changed {_names(files)}. {note}."
+                yield f"both you and a program have changed {conflict_names(files)}. {note}."
 
 
 async def find_conflicts(
@@ -125,26 +121,6 @@ async def find_conflicts(
     return Conflicts(sorted(set(files)), problems, tuple(named), preparations)
 
 
-def ask_about(conflicts: Sequence[Conflict]) -> dict[str, bool]:
-    """Return whether the local version wins, by name. Raises FailedPrecondition without a terminal."""
-    if not has_terminal():
-        raise FailedPrecondition(
-            f"both you and a program have changed {_names(conflicts)}",
-            remedy="Nothing was deployed. Add --prefer-local to deploy yours, in which case the node keeps a copy of "
-            "the program's, or --prefer-cluster to leave the program's in place. The choice is remembered for each "
-            "file. To compare them first: `pyswarm compose cp SERVICE:PATH NEW_NAME`.",
-        )
-    echo_stderr("The version that you do not choose is kept, and the choice is remembered for that file.")
-    names = list(dict.fromkeys(conflict.name for conflict in conflicts))
-    groups = {name: [name] for name in names} if len(names) <= _NAMED_MAX else {_names(conflicts): names}
-    choices: dict[str, bool] = {}
-    for text, group in groups.items():
-        question = escape_line(f"Both you and a program have changed {text}. Use which version?")
-        answer = click.prompt(question, type=click.Choice(["local", "cluster"]), err=True)
-        choices |= dict.fromkeys(group, answer == "local")
-    return choices
-
-
 async def record_choices(
     client: ControlClient, stack: str, conflicts: Sequence[Conflict], local_wins: Mapping[str, bool]
 ) -> None:
@@ -162,6 +138,6 @@ async def prepare_merges(client: ControlClient, stack: str, conflicts: Conflicts
         await query_folder(client, stack, **preparation._asdict())
 
 
-def _names(conflicts: Sequence[Conflict]) -> str:
+def conflict_names(conflicts: Sequence[Conflict]) -> str:
     names = list(dict.fromkeys(conflict.name for conflict in conflicts))
-    return ", ".join(names[:_NAMED_MAX]) + f" and {len(names) - _NAMED_MAX} more" * (len(names) > _NAMED_MAX)
+    return ", ".join(names[:NAMED_MAX]) + f" and {len(names) - NAMED_MAX} more" * (len(names) > NAMED_MAX)

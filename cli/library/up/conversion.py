@@ -4,21 +4,20 @@ This is an update of its own, to the files that the service already runs. The de
 merge, which asks about conflicts, and whose rollback keeps the volume.
 """
 
-import sys
 from collections.abc import Iterator, Sequence
 from itertools import product
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from pyswarm.cli import notices
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.tasks.written_files import written_files
-from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.library.optimistic_update import update_with_retry
+from pyswarm.cli.library.progress import Progress
 from pyswarm.cli.library.projects.mounts.volume_names import is_data_volume_name
 from pyswarm.cli.library.projects.summary import ServiceSummary
 from pyswarm.cli.library.waits.services import follow, prepare_goal
-from pyswarm.cli.progress.reporter import Reporter
 from pyswarm.cli.records import ServiceRow, TaskList
 from pyswarm.common.specs.storage.image_mounts import with_converted_copies
 from pyswarm.proto.errors import FailedPrecondition
@@ -92,8 +91,7 @@ async def convert(
     conversions: Sequence[Conversion],
     services: Sequence[ServiceSummary],
     volumes: dict[str, str],
-    *,
-    quiet: bool,
+    progress: Progress,
 ) -> None:
     """`volumes` has the ids of the nodes of those that exist. Raises SwarmError."""
     counts = {}
@@ -109,11 +107,11 @@ async def convert(
             # It follows the volume, which its deployed constraints may forbid.
             spec = replace(spec, task_template=replace(spec.task_template, placement=conversion.planned))
 
-        echo_stderr(f"Moving {', '.join(conversion.targets)} of {spec.name} into {', '.join(sorted(names))}")
+        notices.note(f"Moving {', '.join(conversion.targets)} of {spec.name} into {', '.join(sorted(names))}")
         goal = await prepare_goal(client, conversion.service_id, spec.name)
         is_placed = spec.mode.is_per_node or not names.isdisjoint(volumes)
         await _update(client, conversion.service_id, spec if is_placed else _on_node(spec, conversion.node_id))
-        await follow(client, [goal], Reporter(sys.stdout, is_quiet=quiet))
+        await follow(client, [goal], progress.services())
         await _update(client, conversion.service_id, spec)  # a change of placement restarts no task
         volumes = dict.fromkeys(names, conversion.node_id) | volumes
 

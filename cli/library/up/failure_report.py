@@ -1,10 +1,10 @@
-"""What `up` shows when a service fails: its last output, and the state of all services."""
+"""What `up` reports when a service fails: its last output, and the state of all services."""
 
 from collections.abc import Iterable
 from typing import Final
 
+from pyswarm.cli import notices
 from pyswarm.cli.client.control import ControlClient
-from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.library.up.plan import DeployedStack
 from pyswarm.common.concurrency.timeouts import time_limit
 from pyswarm.common.printable import escape_line
@@ -23,19 +23,19 @@ _LINE_CHARACTERS_MAX: Final = 500
 _LOG_TIMEOUT_SECONDS: Final = 5.0
 
 
-async def echo_failure_output(client: ControlClient, failure: ReleaseFailure) -> None:
-    """Print the last output of the service that has failed a release."""
+async def report_failure_output(client: ControlClient, failure: ReleaseFailure) -> None:
+    """Report the last output of the service that has failed a release."""
     try:
         service = await client.service(failure.service)
     except NotFound:
         return  # the undo has removed it, and its output with it
     tasks = (await client.tasks(service_ids=[service.id])).tasks
     ended_ids = frozenset(task.id for task in tasks if has_ended_by(task, failure.since))
-    await echo_last_output(client, Goal(service.id, failure.service, previously_ended_ids=ended_ids))
+    await report_last_output(client, Goal(service.id, failure.service, previously_ended_ids=ended_ids))
 
 
-async def echo_last_output(client: ControlClient, goal: Goal) -> None:
-    """Print the end of the log of the task that best shows the failure. Call it before the task is removed."""
+async def report_last_output(client: ControlClient, goal: Goal) -> None:
+    """Report the end of the log of the task that best shows the failure. Call it before the task is removed."""
     try:
         async with time_limit(_LOG_TIMEOUT_SECONDS):
             tasks = (await client.tasks(service_ids=[goal.service_id])).tasks
@@ -50,16 +50,16 @@ async def echo_last_output(client: ControlClient, goal: Goal) -> None:
                     chunks.setdefault(message.container, []).append(chunk)
     except (SwarmError, TimeoutError) as error:
         reason = error.message if isinstance(error, SwarmError) else "its node did not respond"
-        echo_warnings([f"failed to read the output of {goal.name}: {reason}"])
+        notices.warn(f"failed to read the output of {goal.name}: {reason}")
         return
     if not chunks:
-        echo_stderr(f"Service {goal.name} has printed nothing.")
+        notices.note(f"Service {goal.name} has printed nothing.")
     # A sidecar that prints a lot must not push out the last lines of the container that failed.
     for container, parts in chunks.items():
         output = b"\n".join(chunk.data for chunk in sorted(parts, key=lambda chunk: chunk.timestamp))
-        echo_stderr(escape_line(f"Last output of {goal.name}{f', container {container}' if container else ''}:"))
+        notices.note(escape_line(f"Last output of {goal.name}{f', container {container}' if container else ''}:"))
         for line in output.decode(errors="replace").splitlines()[-LINES_MAX:]:
-            echo_stderr(f"  | {escape_line(line[:_LINE_CHARACTERS_MAX])}")
+            notices.note(f"  | {escape_line(line[:_LINE_CHARACTERS_MAX])}")
 
 
 def _relevance(task: Task, goal: Goal) -> tuple[bool, bool, int, bool, float]:

@@ -9,9 +9,9 @@ from typing import Final
 
 import msgspec
 
+from pyswarm.cli import notices
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.storage.stack_volumes import list_stack_volumes, query_folder
-from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.common.specs.storage.folder_manifest import Manifest
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.v1.runtime_pb2 import FolderQuery
@@ -28,4 +28,4 @@ async def expect_first_merges(client: ControlClient, stack: str, folders: Collec
                     client, stack, volume, subpath=subpath, manifest=_NO_FILES, first_merge=FolderQuery.EXPECT
                 )
             except SwarmError as error:
-                echo_warnings([f"a rollback may not restore the files in volume {volume.name}: {error.message}"])
+                notices.warn(f"a rollback may not restore the files in volume {volume.name}: {error.message}")

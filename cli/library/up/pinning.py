@@ -2,8 +2,8 @@
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
+from pyswarm.cli import notices
 from pyswarm.cli.client.control import ControlClient
-from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.compose.conventions.model import Project
 from pyswarm.cli.compose.conventions.pull_policy import PullPolicy, pull_policies
 from pyswarm.cli.compose.conventions.shared_namespaces import running_services
@@ -154,7 +154,7 @@ class ProjectImages:
                 when=when,
                 dry_run=dry_run,
                 logins=logins,
-                echo=self._note,
+                report=self._note,
                 on_resolved=resolved.update,
             )
             pinned |= {spec.name: spec for spec in result}
@@ -205,4 +205,4 @@ class ProjectImages:
             self._warnings[message] = None
         elif message not in self._notes:
             self._notes.add(message)
-            echo_stderr(message)
+            notices.note(message)

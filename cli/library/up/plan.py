@@ -51,9 +51,6 @@ class UpOptions(Struct, frozen=True, kw_only=True):
     dry_run: bool = False
     wait: bool = True
     wait_seconds: float = 0.0
-    quiet: bool = False
-    prints_result: bool = True
-    """Whether the plan and the URLs are printed. A Python program reads them from the result."""
     one_off: "Callable[[StackDeploy, DeployedStack], StackDeploy] | None" = None
     """For `compose run`: makes the request that the managers plan. Deployed images are kept, unless `build` is set."""
 

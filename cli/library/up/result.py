@@ -1,30 +1,29 @@
-"""The result of `pyswarm up`: wait for the routes, print the URLs, and describe it as JSON."""
+"""The result of `pyswarm up`: wait for the routes, find the URLs, and describe it as JSON."""
 
 from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-import click
 from msgspec import Struct
 
+from pyswarm.cli import notices
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.storage.volumes import VolumesClient
-from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.contexts.addresses import parse_address
 from pyswarm.cli.contexts.selection import selected_context
+from pyswarm.cli.library.progress import Progress
 from pyswarm.cli.library.projects.summary import Summary
 from pyswarm.cli.library.projects.summary_output import summary_json
 from pyswarm.cli.library.up.cloud_target import acme_warnings, firewall_warnings
 from pyswarm.cli.library.up.plan import DeployedStack, ProjectPlan, UpOptions
 from pyswarm.cli.library.waits.lab_ports import wait_for_lab_ports
-from pyswarm.cli.library.waits.routes import echo_overview, wait_until_served
+from pyswarm.cli.library.waits.routes import report_routes, wait_until_served
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.services.ports import route_url
 from pyswarm.cli.view.services.project_addresses import Endpoint, endpoints_of
 from pyswarm.cli.view.services.routes import RouteOverview, RouteReport
 from pyswarm.cli.view.volumes.cluster_volumes import conversion_failure
-from pyswarm.common.printable import escape_line
 from pyswarm.common.rules.convergence.verdict import FAILING_STATES, failing_warning
 from pyswarm.common.specs.storage.cluster_volumes import has_cluster_mount
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
@@ -46,6 +45,12 @@ class UpResult(Struct, frozen=True):
     error: SwarmError | None = None
     failed_service: str = ""
     exit_code: int = 0
+    failing_services: Sequence[str] = ()
+    """Those that the deploy has left out, and scheduled jobs whose last run has failed."""
+    routes: RouteOverview | None = None
+    """The routes among the `endpoints` as the proxy serves them, if they were waited for."""
+    public_address: str = ""
+    """Where the names of the routes must point, if the cluster is in a cloud."""
 
 
 class _Addresses(Struct, frozen=True, kw_only=True):
@@ -66,10 +71,11 @@ async def finish(
     plan: ProjectPlan,
     deployed: DeployedStack,
     options: UpOptions,
+    progress: Progress,
     *,
     status: str,
 ) -> UpResult:
-    """Wait until the proxy serves the deployed services' routes, and print the URLs of their ports and routes."""
+    """Wait until the proxy serves the deployed services' routes, and return the URLs of their ports and routes."""
     names = plan.selected
     services = [row.service for row in deployed.rows if row.spec.name in names]
 
@@ -84,27 +90,30 @@ async def finish(
     if addresses.routes and options.wait:
         timeout_seconds = options.wait_seconds or _ROUTE_WAIT_SECONDS
         try:
-            overview = await wait_until_served(client, names, timeout_seconds=timeout_seconds, quiet=options.quiet)
+            overview = await wait_until_served(client, names, progress, timeout_seconds=timeout_seconds)
         except FailedPrecondition as error:
             return UpResult(plan.summary, "failed", error=error)
 
-    # These are services that the command has left out, and scheduled jobs whose last run has failed.
     failing = {name: state.health for name, state in deployed.states.items() if state.health.state in FAILING_STATES}
     if options.wait:
-        echo_warnings(failing_warning(name, health) for name, health in failing.items())
-    if options.prints_result and status != "unchanged":
-        click.echo(f"Stack {plan.summary.stack} is {_state_text(has_waited=options.wait, has_failing=bool(failing))}.")
+        notices.warn_each(failing_warning(name, health) for name, health in failing.items())
+    if overview is not None:
+        report_routes(overview, progress)
 
-    _echo_urls(addresses, overview, prints_result=options.prints_result)
     reports = overview.routes if overview is not None else ()
     if addresses.lab_directory is not None:
         await wait_for_lab_ports(addresses.lab_directory, services, reports)
     if addresses.cloud is not None:
-        if addresses.routes and options.prints_result:
-            click.echo(f"The cluster's public address is {addresses.host}.")
         _warn_about_firewall(addresses.cloud, services, reports)
 
-    return UpResult(plan.summary, status, [*addresses.ports, *addresses.routes])
+    return UpResult(
+        plan.summary,
+        status,
+        [*addresses.ports, *addresses.routes],
+        failing_services=tuple(failing),
+        routes=overview,
+        public_address=addresses.host if addresses.cloud is not None and addresses.routes else "",
+    )
 
 
 async def _find_addresses(
@@ -120,7 +129,7 @@ async def _find_addresses(
     ports = endpoints_of(services, tasks, host, is_lab=lab_directory is not None, public_addresses=public_addresses)
 
     routes = [
-        Endpoint(service.spec.name, route_url(route), route.target_port)
+        Endpoint(service.spec.name, route_url(route), route.target_port, is_route=True)
         for service in services
         for route in service.spec.endpoint_spec.routes
     ]
@@ -136,25 +145,9 @@ async def _cluster_host(settings: Settings, context: "Context | None", client: C
     return (await client.node("self")).status.addr
 
 
-def _state_text(*, has_waited: bool, has_failing: bool) -> str:
-    if not has_waited:
-        return "being deployed"
-    return "deployed, but not all its services work" if has_failing else "up"
-
-
-def _echo_urls(addresses: _Addresses, overview: RouteOverview | None, *, prints_result: bool) -> None:
-    """If the routes were waited for, the proxy's `overview` shows them instead."""
-    if prints_result:
-        endpoints = (*addresses.ports, *addresses.routes) if overview is None else addresses.ports
-        for endpoint in endpoints:
-            click.echo(escape_line(str(endpoint)))
-    if overview is not None:
-        echo_overview(overview, quiet=not prints_result)
-
-
 def _warn_about_firewall(cloud: "DeploymentLink", services: Sequence[Service], reports: Sequence[RouteReport]) -> None:
-    echo_warnings(firewall_warnings(cloud, services, [report.published_port for report in reports]))
-    echo_warnings(acme_warnings(cloud, [report.certificate for report in reports if report.certificate]))
+    notices.warn_each(firewall_warnings(cloud, services, [report.published_port for report in reports]))
+    notices.warn_each(acme_warnings(cloud, [report.certificate for report in reports if report.certificate]))
 
 
 def result_json(result: UpResult) -> dict[str, Any]:

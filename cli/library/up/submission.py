@@ -8,24 +8,23 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Literal
 
-import click
 from msgspec import Struct
 from msgspec.structs import replace
 
+from pyswarm.cli import notices
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.releases import ReleaseProgress, error_of
-from pyswarm.cli.commands.following import continues_in_background
-from pyswarm.cli.commands.shared import echo_warnings
+from pyswarm.cli.library.progress import Progress
 from pyswarm.cli.library.projects.git_commit import commit_of
 from pyswarm.cli.library.projects.images import build_images, with_images
 from pyswarm.cli.library.stacks.networks import without_implied_network_on_windows
 from pyswarm.cli.library.stacks.request import explaining_refusals
 from pyswarm.cli.library.up.conflicts import prepare_merges
-from pyswarm.cli.library.up.failure_report import echo_failure_output, service_states_text
+from pyswarm.cli.library.up.failure_report import report_failure_output, service_states_text
 from pyswarm.cli.library.up.first_merges import expect_first_merges
 from pyswarm.cli.library.up.plan import DeployedStack, ProjectPlan, UpOptions, read_stack, starting_specs
+from pyswarm.cli.library.up.progress import UpProgress
 from pyswarm.cli.library.up.stale_folders import stale_volumes
-from pyswarm.cli.progress.release import ReleaseReporter
 from pyswarm.cli.records import StackDeploy
 from pyswarm.cli.settings import Settings
 from pyswarm.common.concurrency.dedicated_task import run_together
@@ -46,11 +45,14 @@ class Outcome(Struct, frozen=True):
 class Submitter:
     """Turns one plan into a release."""
 
-    def __init__(self, settings: Settings, client: ControlClient, plan: ProjectPlan, options: UpOptions) -> None:
+    def __init__(
+        self, settings: Settings, client: ControlClient, plan: ProjectPlan, options: UpOptions, progress: UpProgress
+    ) -> None:
         self._settings = settings
         self._client = client
         self._plan = plan
         self._options = options
+        self._progress = progress
         self._stack = plan.deploy.name
 
     async def prepare(self) -> tuple[StackDeploy, DeployedStack] | None:
@@ -88,7 +90,7 @@ class Submitter:
         )
         with self._explaining_refusals(deploy):
             result = await self._client.releases.submit(replace(deploy, options=options))
-        echo_warnings(warning for warning in result.warnings if warning not in plan.summary.warnings)
+        notices.warn_each(warning for warning in result.warnings if warning not in plan.summary.warnings)
         return result.release
 
     async def final_deploy(self) -> StackDeploy:
@@ -105,7 +107,7 @@ class Submitter:
             pinned = await plan.images.pin(with_images(outdated, await self._build()))
             by_name = {spec.name: spec for spec in without_implied_network_on_windows(pinned, plan.request.parsed)}
             services = [by_name.get(spec.name, spec) for spec in services]
-            echo_warnings(plan.images.take_warnings())
+            notices.warn_each(plan.images.take_warnings())
             if error := plan.images.unknown_volumes(starting_specs(services, plan.summary, self._options)):
                 raise error
         return replace(plan.deploy, services=services, logins=await plan.images.logins(services))
@@ -116,15 +118,15 @@ class Submitter:
         references: dict[str, str] = {}
 
         files = [build for build in plan.summary.builds if build.has_files]
-        if any(build.is_needed for build in files) and not self._options.quiet:
-            click.echo("Uploading files")
+        if any(build.is_needed for build in files):
+            self._progress.step("Uploading files")
         file_images = {build.image for build in files}
 
         async def build(*, has_files: bool) -> None:
             statuses = {name: status for name, status in plan.builds.items() if (name in file_images) == has_files}
             pull = self._options.pull == "always"
-            progress = "quiet" if has_files or self._options.quiet else "auto"
-            references.update(await build_images(self._settings, self._client, statuses, pull=pull, progress=progress))
+            follow = partial(self._progress.build, ships_files=has_files)
+            references.update(await build_images(self._settings, self._client, statuses, pull=pull, follow=follow))
 
         await run_together(partial(build, has_files=False), partial(build, has_files=True))
         return references
@@ -141,22 +143,22 @@ class Submitter:
             ) from error
 
 
-async def watch_release(client: ControlClient, stack: str, number: int, *, quiet: bool) -> Outcome:
-    """Show a release until it has finished. Raises SwarmError if the connection is lost or the stack is removed."""
-    reporter = ReleaseReporter(stack, is_quiet=quiet)
+async def watch_release(client: ControlClient, stack: str, number: int, progress: Progress) -> Outcome:
+    """Follow a release until it has finished. Raises SwarmError if the connection is lost or the stack is removed."""
+    show_release = progress.release(stack)
     has_failed = False
 
-    async def show(progress: ReleaseProgress) -> None:
+    async def show(state: ReleaseProgress) -> None:
         nonlocal has_failed
-        failure = progress.status.failure
+        failure = state.status.failure
         if failure is not None and failure.service and not has_failed:
             has_failed = True
-            await echo_failure_output(client, failure)
-        reporter.show(progress)
+            await report_failure_output(client, failure)
+        show_release(state)
 
-    with continues_in_background():
+    with progress.waiting():
         status = await client.releases.wait(stack, number, show)
-    echo_warnings(status.warnings)
+    notices.warn_each(status.warnings)
 
     failed = status.failure.service if status.failure is not None else ""
     details = ""

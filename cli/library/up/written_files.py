@@ -1,14 +1,11 @@
-"""Warn before `up` or `down` ends tasks that wrote into private copies; ask if a node is too old to keep the files."""
+"""Describe what tasks wrote into private copies, before `up` or `down` ends them. An old node cannot keep it."""
 
 import asyncio
 from collections.abc import Container, Iterator, Sequence
 from typing import NamedTuple
 
-import click
-
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.tasks.written_files import TaskWrites, written_files
-from pyswarm.cli.commands.compose.options import NOTHING_CHANGED, accepts
 from pyswarm.cli.library.projects.summary import Summary
 from pyswarm.cli.library.projects.summary_output import first_few
 from pyswarm.cli.records import TaskList
@@ -99,11 +96,3 @@ def describe_discarded(before: TaskList, after: TaskList) -> Iterator[str]:
 
 def describe_loss(writes: Sequence[str]) -> str:
     return "\n".join(("files that programs wrote into shipped folders would be discarded:", *writes))
-
-
-def confirm_discarding(writes: Sequence[str], *, outcome: str = NOTHING_CHANGED) -> None:
-    """Raises FailedPrecondition without a terminal, and ends the command if the user declines."""
-    keep = "To keep them, upgrade their nodes, or copy them first: `pyswarm service cp TASK:PATH .`."
-    remedy = f"{keep} To discard them, add --discard-writes."
-    if not accepts(describe_loss(writes), "Discard them?", remedy=remedy, outcome=outcome):
-        raise click.ClickException(f"{outcome}\n{keep}")

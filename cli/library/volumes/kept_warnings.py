@@ -8,9 +8,9 @@ from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mappi
 from contextlib import asynccontextmanager
 from typing import Final
 
+from pyswarm.cli import notices
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.storage.node_storage import query_nodes
-from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.library.projects.mounts import fetch_deployed
 from pyswarm.cli.records import TaskList
 from pyswarm.common.concurrency.timeouts import time_limit
@@ -78,7 +78,7 @@ async def kept_warnings(client: ControlClient, before: TaskList, after: TaskList
         # Shipped files are kept when a task ends, and a folder's files when a new task merges.
         task_ids = ended_ids if kept.reason == SHIPPED else started_ids
         if kept.quiet_task_id in task_ids:
-            echo_stderr(_previous_files_line(kept))
+            notices.note(_previous_files_line(kept))
 
     programs_sets = [
         kept for kept in sets if kept.task_id in started_ids or (kept.task_id in ended_ids and kept.reason == DISCARDED)
@@ -95,7 +95,7 @@ def _may_keep_files(service: Service) -> bool:
 async def _warn_after_rollback(client: ControlClient, before: TaskList, after: TaskList) -> None:
     warnings = await kept_warnings(client, before, after)
     warnings += await _unrestored_folders(client, before, after)
-    echo_warnings(warnings)
+    notices.warn_each(warnings)
 
 
 def _ended_with_files(before: TaskList, after: TaskList) -> list[Task]:

@@ -4,9 +4,9 @@ import asyncio
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from pyswarm.cli import notices
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.networking.routes import RoutesClient
-from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.contexts.labs import UplinkStatus, uplink_status
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.services.ports import is_localhost
@@ -35,7 +35,7 @@ async def check_lab_route_ports(settings: Settings, client: ControlClient) -> No
 async def wait_for_lab_ports(lab_directory: Path, services: Sequence[Service], routes: Sequence[RouteReport]) -> None:
     """Return once the URLs open, and warn of each that does not. Raises Unavailable."""
     status = await asyncio.to_thread(uplink_status, lab_directory, update_ports=True)
-    echo_warnings(url_warnings(status, services, routes))
+    notices.warn_each(url_warnings(status, services, routes))
 
 
 def url_warnings(status: UplinkStatus, services: Sequence[Service], routes: Sequence[RouteReport]) -> Iterator[str]:

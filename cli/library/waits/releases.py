@@ -1,44 +1,43 @@
 """Wait for a release that `stack deploy`, `stack rollback` or a like command has submitted."""
 
+from pyswarm.cli import notices
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.releases import ReleaseProgress, error_of
-from pyswarm.cli.commands.following import background_wait, wait_for_goals
-from pyswarm.cli.commands.shared import echo_warnings
-from pyswarm.cli.library.waits.routes import echo_routes
-from pyswarm.cli.progress.release import ReleaseReporter
+from pyswarm.cli.library.progress import Progress
+from pyswarm.cli.library.waits.routes import wait_for_routes
+from pyswarm.cli.library.waits.services import wait_for_goals
 from pyswarm.cli.records import StackResult
 from pyswarm.common import previous_release
 from pyswarm.common.rules.convergence.model import Goal
 from pyswarm.proto.model.releases import ReleaseStatus
 
 
-async def follow_release(client: ControlClient, stack: str, result: StackResult, *, quiet: bool) -> None:
-    """Wait inside `run_and_follow`, and then print the routes. Raises FailedPrecondition unless it succeeds."""
-    async with background_wait():
-        await wait_for_success(client, stack, result, quiet=quiet)
-        if routed := await routed_services(client, stack, result):
-            await echo_routes(client, routed, quiet=quiet)
+async def follow_release(client: ControlClient, stack: str, result: StackResult, progress: Progress) -> None:
+    """Wait for the release, and then a while for its routes. Raises FailedPrecondition unless it succeeds."""
+    await wait_for_success(client, stack, result, progress)
+    if routed := await routed_services(client, stack, result):
+        await wait_for_routes(client, routed, progress)
 
 
-async def wait_for_success(client: ControlClient, stack: str, result: StackResult, *, quiet: bool) -> None:
+async def wait_for_success(client: ControlClient, stack: str, result: StackResult, progress: Progress) -> None:
     """Raises FailedPrecondition unless the release succeeds. Cancellation passes through unchanged."""
     if result.release:
-        if error := error_of(stack, await wait_for_end(client, stack, result.release, quiet=quiet)):
+        if error := error_of(stack, await wait_for_end(client, stack, result.release, progress)):
             raise error
     elif previous_release.MANAGERS_LACK_RELEASES:
         written = (each for each in result.changes if each.kind == "service" and each.action in ("created", "updated"))
         if goals := [Goal(change.id, change.name) for change in written]:
-            await wait_for_goals(client, goals, quiet=quiet, stack=stack)
+            await wait_for_goals(client, goals, progress, stack=stack)
 
 
-async def wait_for_end(client: ControlClient, stack: str, number: int, *, quiet: bool) -> ReleaseStatus:
-    reporter = ReleaseReporter(stack, is_quiet=quiet)
+async def wait_for_end(client: ControlClient, stack: str, number: int, progress: Progress) -> ReleaseStatus:
+    show_release = progress.release(stack)
 
-    async def show(progress: ReleaseProgress) -> None:
-        reporter.show(progress)
+    async def show(state: ReleaseProgress) -> None:
+        show_release(state)
 
     status = await client.releases.wait(stack, number, show)
-    echo_warnings(status.warnings)
+    notices.warn_each(status.warnings)
     return status
 
 

@@ -4,8 +4,8 @@ from asyncio import sleep, timeout
 from collections.abc import Sequence
 from typing import Final
 
+from pyswarm.cli import notices
 from pyswarm.cli.client.control import ControlClient
-from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.view.cluster.nodes import pending_role_change
 from pyswarm.common.clients.ca_status import external_ca_statuses
 from pyswarm.common.clock import SYSTEM_CLOCK
@@ -35,10 +35,10 @@ async def wait_for_roles(
             break
         if waited_seconds >= NOTICE_DELAY_SECONDS and not has_notified:
             has_notified = True
-            echo_stderr(f"Waiting for the new role of {', '.join(map(node_name, pending))} to take effect.")
+            notices.note(f"Waiting for the new role of {', '.join(map(node_name, pending))} to take effect.")
         await sleep(POLL_SECONDS)
     errors = {node.id: error for node in pending if (error := await _promotion_error(client, node))}
-    echo_warnings(pending_role_change(node) for node in pending if node.id not in errors)
+    notices.warn_each(pending_role_change(node) for node in pending if node.id not in errors)
     return errors
 
 
@@ -63,7 +63,7 @@ async def _promotion_error(client: ControlClient, node: Node) -> SwarmError | No
     try:
         standings = (await client.raft_status()).group.standings
     except SwarmError as error:
-        echo_warnings([f"failed to check why {name} has not joined the managers: {error.message}"])
+        notices.warn(f"failed to check why {name} has not joined the managers: {error.message}")
     else:
         for failure in (failure for standing in standings for failure in standing.report.join_failures):
             if failure.node_id == node.id:
@@ -72,7 +72,7 @@ async def _promotion_error(client: ControlClient, node: Node) -> SwarmError | No
     try:
         statuses = await external_ca_statuses(client.channel)
     except SwarmError as error:
-        echo_warnings([f"failed to check the external CAs: {error.message}"])
+        notices.warn(f"failed to check the external CAs: {error.message}")
         return None
     if not statuses or not all(status.problem for status in statuses):
         return None

@@ -1,4 +1,4 @@
-"""After a deploy, print the URLs of its routes and the state of their certificates.
+"""After a deploy, wait until the proxy serves its routes, and report them with their certificates.
 
 The services are deployed by then, so a missing certificate or a failed call is a warning and not an error.
 Only `up` fails if the proxy does not serve a route, since its success means that the project works.
@@ -9,22 +9,20 @@ import asyncio
 from collections.abc import Callable, Collection
 from typing import Final
 
-import click
 from msgspec.structs import replace
 
+from pyswarm.cli import notices
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.networking.routes import RoutesClient
-from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
+from pyswarm.cli.library.progress import NO_PROGRESS, Progress
 from pyswarm.cli.view.services.route_traffic import RELOAD_REMEDY, task_problem, task_warnings
 from pyswarm.cli.view.services.routes import (
     RouteOverview,
-    certificate_problems,
     certificate_state,
-    deployed_route_line,
     remedy_lines,
 )
 from pyswarm.common.clock import SYSTEM_CLOCK
-from pyswarm.proto.errors import FailedPrecondition, SwarmError
+from pyswarm.proto.errors import FailedPrecondition, Problem, SwarmError
 from pyswarm.proto.model.route_traffic import ProxyTaskStatus
 from pyswarm.proto.model.routes import DEFAULT_ACME_DIRECTORY, DEFAULT_ACME_TERMS
 
@@ -35,53 +33,55 @@ RELOAD_GRACE_SECONDS: Final = 10.0
 """How much longer a deploy waits for reloads: a certificate may arrive at the very end of `WAIT_SECONDS`."""
 
 
-async def echo_acme_terms(client: ControlClient, services: Collection[str]) -> None:
-    """Print the default ACME CA's terms of service if these services are about to order the first certificate."""
+async def note_acme_terms(client: ControlClient, services: Collection[str]) -> None:
+    """Name the default ACME CA's terms of service if these services are about to order the first certificate."""
     routes = RoutesClient(client.channel)
     try:
         is_first = _needs_first_acme_certificate(await routes.routes(), services)
         if is_first and (await routes.proxy()).effective.acme_directory == DEFAULT_ACME_DIRECTORY:
-            echo_stderr(f"Certificates are ordered from Let's Encrypt, whose terms apply: {DEFAULT_ACME_TERMS}")
+            notices.note(f"Certificates are ordered from Let's Encrypt, whose terms apply: {DEFAULT_ACME_TERMS}")
     except SwarmError as error:
-        echo_warnings([f"failed to read the proxy's settings: {error.message}"])
+        notices.warn(f"failed to read the proxy's settings: {error.message}")
 
 
-async def echo_routes(client: ControlClient, services: Collection[str], *, quiet: bool) -> None:
-    """Wait a while for the proxy and the certificates. With `quiet`, print only problems.
+async def wait_for_routes(client: ControlClient, services: Collection[str], progress: Progress) -> None:
+    """Wait a while for the proxy and the certificates.
 
     Raises FailedPrecondition if a task of the proxy does not load the routes.
     """
     try:
-        overview, lagging = await _wait_for_routes(
+        overview, lagging = await _poll(
             RoutesClient(client.channel),
             services,
             lambda overview: _is_pending(overview, SYSTEM_CLOCK.now()) or bool(_unserved_urls(overview)),
             timeout_seconds=WAIT_SECONDS,
             grace_seconds=RELOAD_GRACE_SECONDS,
-            quiet=quiet,
+            progress=progress,
         )
     except SwarmError as error:
-        echo_warnings([f"failed to read the routes: {error.message}\n`pyswarm route ls` shows them."])
+        notices.warn(f"failed to read the routes: {error.message}", remedy="`pyswarm route ls` shows them.")
         return
     _check_reloaded(lagging)
-    echo_overview(overview, quiet=quiet)
+    report_routes(overview, progress)
     if (urls := _unserved_urls(overview)) and not overview.proxy_problem:
-        echo_warnings([f"the proxy does not serve {urls} as deployed yet\n`pyswarm why SERVICE` shows the reason."])
+        notices.warn(
+            f"the proxy does not serve {urls} as deployed yet", remedy="`pyswarm why SERVICE` shows the reason."
+        )
 
 
 async def wait_until_served(
-    client: ControlClient, services: Collection[str], *, timeout_seconds: float, quiet: bool
+    client: ControlClient, services: Collection[str], progress: Progress, *, timeout_seconds: float
 ) -> RouteOverview:
     """Return these services' routes once the proxy serves them. A public CA's certificate is not waited for.
 
     Raises FailedPrecondition after the timeout.
     """
-    overview, lagging = await _wait_for_routes(
+    overview, lagging = await _poll(
         RoutesClient(client.channel),
         services,
         lambda overview: bool(_unserved_urls(overview)),
         timeout_seconds=timeout_seconds,
-        quiet=quiet,
+        progress=progress,
     )
     if urls := _unserved_urls(overview):
         cause, _, remedy = overview.proxy_problem.partition("\n")
@@ -100,46 +100,46 @@ async def wait_for_settings(client: ControlClient, *, replaces_tasks: bool) -> N
     Raises FailedPrecondition if one does not. With `replaces_tasks` that is a warning, as a new task may succeed.
     """
     try:
-        overview, lagging = await _wait_for_routes(
+        overview, lagging = await _poll(
             RoutesClient(client.channel),
             (),
             lambda _: False,
             timeout_seconds=WAIT_SECONDS,
             grace_seconds=RELOAD_GRACE_SECONDS,
-            quiet=True,
+            progress=NO_PROGRESS,
         )
     except SwarmError as error:
-        echo_warnings([f"failed to read the proxy's state: {error.message}\n`pyswarm route ls` shows it."])
+        notices.warn(f"failed to read the proxy's state: {error.message}", remedy="`pyswarm route ls` shows it.")
         return
-    echo_warnings(task_warnings([task for task in overview.proxy_tasks if task.is_node_down]))
+    notices.warn_each(task_warnings([task for task in overview.proxy_tasks if task.is_node_down]))
     if replaces_tasks:
-        echo_warnings(f"{task_problem(task)}\n{RELOAD_REMEDY}" for task in lagging)
+        notices.warn_each(Problem(task_problem(task), RELOAD_REMEDY) for task in lagging)
     else:
         _check_reloaded(lagging, outcome="The settings are saved, and the proxy keeps trying to load them.")
 
 
-def echo_overview(overview: RouteOverview, *, quiet: bool) -> None:
-    """Print the routes with their certificates. With `quiet`, print only problems."""
+def report_routes(overview: RouteOverview, progress: Progress) -> None:
+    """Report the routes with their certificates, and warn of what is wrong with them."""
+    progress.routes(overview)
+
     now = SYSTEM_CLOCK.now()
-    for report in certificate_problems(overview.routes, now) if quiet else overview.routes:
-        click.echo(deployed_route_line(report, now), err=quiet)
-    echo_warnings(filter(None, (*remedy_lines(overview.routes, now), overview.proxy_problem)))
-    echo_warnings(task_warnings([task for task in overview.proxy_tasks if task.is_node_down]))
+    notices.warn_each(filter(None, (*remedy_lines(overview.routes, now), overview.proxy_problem)))
+    notices.warn_each(task_warnings([task for task in overview.proxy_tasks if task.is_node_down]))
     if _is_pending(overview, now):
-        echo_stderr("Use `pyswarm route ls` to check progress.")
+        notices.note("Use `pyswarm route ls` to check progress.")
 
 
-async def _wait_for_routes(
+async def _poll(
     routes: RoutesClient,
     services: Collection[str],
     is_waiting: Callable[[RouteOverview], bool],
     *,
     timeout_seconds: float,
     grace_seconds: float = 0.0,
-    quiet: bool,
+    progress: Progress,
 ) -> tuple[RouteOverview, list[ProxyTaskStatus]]:
     """Return the services' routes, and the proxy's tasks that have not loaded them. Lost nodes are not waited for."""
-    deadline, is_announced = SYSTEM_CLOCK.monotonic() + timeout_seconds, quiet
+    deadline, is_announced = SYSTEM_CLOCK.monotonic() + timeout_seconds, False
     # Other deploys may keep changing the files, so any generation counts that had these routes in their present state.
     generations: set[str] = set()
     states: list[tuple[bool, float]] = []
@@ -158,7 +158,7 @@ async def _wait_for_routes(
             break
         if not is_announced:
             is_for_proxy, is_announced = lagging or overview.proxy_problem or _unserved_urls(overview), True
-            click.echo("Waiting for the proxy" if is_for_proxy else "Waiting for certificates")
+            progress.step("Waiting for the proxy" if is_for_proxy else "Waiting for certificates")
         await asyncio.sleep(POLL_SECONDS)
     return overview, lagging
 

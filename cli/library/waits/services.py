@@ -1,17 +1,19 @@
-"""Watch services and display their progress until each has converged or failed, as decided by `evaluate`.
+"""Watch services and report their progress until each has converged or failed, as decided by `evaluate`.
 
 Every commit that touches a followed service wakes the loop. Missed or duplicate events are harmless, because the loop
 reads the whole state each time. A lost connection is reopened, with backoff, until a deadline.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import suppress
 
 from msgspec.structs import replace
 
+from pyswarm.cli import notices
 from pyswarm.cli.client.control import ControlClient
-from pyswarm.cli.progress.reporter import Reporter
+from pyswarm.cli.library.progress import Progress, ShowServices
+from pyswarm.cli.library.waits.routes import wait_for_routes
 from pyswarm.cli.records import ServiceRow, TaskList
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.concurrency.retry import RECONNECT, Retries
@@ -35,13 +37,22 @@ async def prepare_goal(client: ControlClient, service_id: str, name: str, *, is_
     return replace(goal_before_request(row.service, task_list.tasks), name=name, is_rollback=is_rollback)
 
 
-async def follow(client: ControlClient, goals: Sequence[Goal], reporter: Reporter, *, stack: str = "") -> list[str]:
+async def wait_for_goals(
+    client: ControlClient, goals: Sequence[Goal], progress: Progress, *, stack: str = "", routed: Collection[str] = ()
+) -> None:
+    """Wait for the services, and then for the routes of the `routed` ones. Raises like `follow`."""
+    notices.warn_each(await follow(client, goals, progress.services(), stack=stack))
+    if routed:
+        await wait_for_routes(client, routed, progress)
+
+
+async def follow(client: ControlClient, goals: Sequence[Goal], show: ShowServices, *, stack: str = "") -> list[str]:
     """Wait until every goal is reached, and return the warnings about the services.
 
     Raises FailedPrecondition with the reason of the first goal that cannot be reached. `stack` narrows the watch
     when there are several goals.
     """
-    follower = _Follower(client, goals, reporter, stack)
+    follower = _Follower(client, goals, show, stack)
     while True:
         try:
             await follower.run()
@@ -51,10 +62,10 @@ async def follow(client: ControlClient, goals: Sequence[Goal], reporter: Reporte
 
 
 class _Follower:
-    def __init__(self, client: ControlClient, goals: Sequence[Goal], reporter: Reporter, stack: str) -> None:
+    def __init__(self, client: ControlClient, goals: Sequence[Goal], show: ShowServices, stack: str) -> None:
         self._client = client
         self._goals = goals
-        self._reporter = reporter
+        self._show = show
         self._stack = stack
         self._stopwatches: dict[str, tuple[Timers, Clocks | None]] = {}
         self._retry = Retries(RECONNECT)
@@ -80,7 +91,7 @@ class _Follower:
         while True:
             await changes.wait_until(recheck_at)
             progresses, recheck_at = await self._check()
-            self._reporter.show(progresses)
+            self._show(progresses)
             _raise_first_failure(progresses)
             if all(progress.outcome is Convergence.CONVERGED for progress in progresses):
                 self.warnings = [progress.warning for progress in progresses if progress.warning]

@@ -28,6 +28,7 @@ class Endpoint(Struct, frozen=True):
     url: str
     target_port: int
     command: str = ""
+    is_route: bool = False
 
     def __str__(self) -> str:
         line = f"{self.url} -> {service_and_port(self.service, self.target_port)}"

@@ -132,7 +132,7 @@ async def wait_until_healthy(client: ControlClient, group: Group, *, timeout_sec
     ]
     try:
         async with asyncio.timeout(timeout_seconds):
-            echo_warnings(await follow(client, goals, Reporter(sys.stdout, is_quiet=is_quiet)) if goals else ())
+            echo_warnings(await follow(client, goals, Reporter(sys.stdout, is_quiet=is_quiet).show) if goals else ())
     except TimeoutError:
         task_list = await client.tasks(service_ids=[goal.service_id for goal in goals])
         names = {goal.service_id: goal.name for goal in goals}

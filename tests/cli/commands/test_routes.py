@@ -12,8 +12,8 @@ from lib.fakes.control import FakeControl, FakeNetworks, serving
 from lib.kubernetes.kubernetes_objects import a_service, a_workload, an_object, text_of
 from lib.routes.route_samples import sample_routes
 
-from pyswarm.cli.commands import following
 from pyswarm.cli.library.waits import routes as deployed
+from pyswarm.cli.library.waits import services as service_waits
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
 from pyswarm.proto.model.routes import DEFAULT_ACME_DIRECTORY, DEFAULT_ACME_TERMS
@@ -84,7 +84,7 @@ def routes(pyswarm: Any, control: FakeControl, monkeypatch: pytest.MonkeyPatch) 
     async def converge_at_once(*_arguments: Any, **_options: Any) -> list[str]:
         return []
 
-    monkeypatch.setattr(following, "follow", converge_at_once)
+    monkeypatch.setattr(service_waits, "follow", converge_at_once)
     monkeypatch.setattr(deployed, "POLL_SECONDS", 0.0)
     scripted = ScriptedRoutes()
     with serving(

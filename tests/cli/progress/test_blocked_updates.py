@@ -52,7 +52,7 @@ async def failure_of(cluster: FakeControl) -> tuple[str, str]:
     output = io.StringIO()
     async with connect("default") as client, asyncio.timeout(10):
         with pytest.raises(FailedPrecondition) as failure:
-            await follow(client, [Goal(s.id, s.spec.name) for s in services], Reporter(output, is_quiet=False))
+            await follow(client, [Goal(s.id, s.spec.name) for s in services], Reporter(output, is_quiet=False).show)
     return failure.value.message, output.getvalue()
 
 

@@ -28,7 +28,7 @@ class Shop:
     stopped: list[str] = field(default_factory=list)
     losses: list[str] = field(default_factory=list)
 
-    async def stop_services(self, _client: Any, _services: Any, names: list[str]) -> None:
+    async def stop_services(self, _client: Any, _services: Any, names: list[str], _progress: Any) -> None:
         self.stopped += names
 
     async def describe_writes(self, *_: Any) -> Any:

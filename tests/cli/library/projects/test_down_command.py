@@ -13,12 +13,13 @@ from msgspec.structs import replace
 
 from pyswarm.cli.client.storage import stack_volumes
 from pyswarm.cli.commands import confirmation
-from pyswarm.cli.commands.compose import down
+from pyswarm.cli.commands.compose import down as down_command
+from pyswarm.cli.commands.compose import questions
 from pyswarm.cli.library.projects.loading import ProjectOptions, load_project
 from pyswarm.cli.library.projects.mounts import DeployedMounts
 from pyswarm.cli.library.projects.pipeline import translate_project
 from pyswarm.cli.library.projects.volumes.takeover import with_project_label
-from pyswarm.cli.library.up import written_files
+from pyswarm.cli.library.up import down
 from pyswarm.cli.library.up.written_files import Writes
 from pyswarm.common.rules.node_support.agent_features import TASK_FEATURES
 from pyswarm.manager.features.volumes.api.stack_volumes import StackVolumesServicer
@@ -221,7 +222,7 @@ def test_written_files_are_lost_only_with_the_users_consent(
     pyswarm, shop: Shop, monkeypatch, flags, agrees, is_removed
 ):
     monkeypatch.setattr(down, "describe_writes", AsyncMock(return_value=Writes(["db.1 wrote /a"], [])))
-    monkeypatch.setattr(written_files, "accepts", lambda *_, **__: agrees)
+    monkeypatch.setattr(questions, "accepts", lambda *_, **__: agrees)
     assert ("db.1 wrote /a" in pyswarm.run("down", "--dry-run", *flags.split()).err) == (not flags)
     pyswarm.run("down", *flags.split())
     assert ("shop_db" not in shop.services) == is_removed
@@ -274,7 +275,7 @@ def test_a_script_gets_a_fresh_start_and_a_copy_of_each_folder(pyswarm: Any, gal
     ("flags", "answers", "stays"), [("-v", [""], True), ("-v", ["y"], False), ("-v -y", [], False), ("", [], True)]
 )
 def test_a_terminal_is_asked_and_the_default_keeps_folders(pyswarm, gallery: Shop, monkeypatch, flags, answers, stays):
-    monkeypatch.setattr(down, "has_terminal", lambda: True)
+    monkeypatch.setattr(down_command, "has_terminal", lambda: True)
     monkeypatch.setattr(confirmation, "has_terminal", lambda: True)
     result = pyswarm.run("down", *flags.split(), input="".join(f"{answer}\n" for answer in answers))
     assert (result.status, "./uploads: volume" in result.err) == (0, bool(answers))
@@ -299,7 +300,7 @@ def test_repeating_an_interrupted_removal_names_its_one_copy(pyswarm, gallery: S
 
 
 def test_a_declared_volume_is_deleted_even_if_named_like_a_folder(pyswarm, gallery: Shop, file, monkeypatch) -> None:
-    monkeypatch.setattr(down, "has_terminal", lambda: True)
+    monkeypatch.setattr(down_command, "has_terminal", lambda: True)
     file.write_text(PROJECT + "  dir.uploads: {}\n")
     pyswarm.ok("down", "-v")
     assert (UPLOADS in gallery.volumes, gallery.copies) == (False, {})

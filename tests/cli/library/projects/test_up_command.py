@@ -7,7 +7,9 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from pyswarm.cli.commands.following import TerminalProgress
 from pyswarm.cli.compose.conventions.shared_namespaces import running_services
+from pyswarm.cli.library.progress import NO_PROGRESS
 from pyswarm.cli.library.projects.loading import ProjectOptions, load_project
 from pyswarm.cli.library.projects.mounts import DeployedMounts
 from pyswarm.cli.library.projects.pipeline import Translation, translate_project
@@ -99,7 +101,7 @@ async def wait_for_routes(monkeypatch: pytest.MonkeyPatch, *overviews: RouteOver
     monkeypatch.setattr(deployed, "asyncio", SimpleNamespace(sleep=sleep))
     monkeypatch.setattr(deployed, "RoutesClient", lambda _channel: SimpleNamespace(routes=responding(*overviews)))
     client = SimpleNamespace(channel=None)
-    return await deployed.wait_until_served(client, {"web"}, timeout_seconds=timeout_seconds, quiet=True), pauses
+    return await deployed.wait_until_served(client, {"web"}, NO_PROGRESS, timeout_seconds=timeout_seconds), pauses
 
 
 async def test_up_waits_for_the_proxys_reload_but_only_notes_a_public_certificate(
@@ -108,7 +110,7 @@ async def test_up_waits_for_the_proxys_reload_but_only_notes_a_public_certificat
     overviews = overview(is_pending=True), overview(is_pending=False)
     result, pauses = await wait_for_routes(monkeypatch, *overviews, timeout_seconds=60)
     assert pauses == [deployed.POLL_SECONDS]
-    deployed.echo_overview(result, quiet=False)
+    deployed.report_routes(result, TerminalProgress())
     assert "certificate: being issued" in capsys.readouterr().out
 
 

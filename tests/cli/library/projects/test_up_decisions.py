@@ -8,6 +8,7 @@ from lib.specs.builders import a_service, a_service_spec, a_task
 from msgspec.structs import replace
 
 from pyswarm.cli.client.storage.stack_volumes import StackVolume
+from pyswarm.cli.commands.compose import questions
 from pyswarm.cli.library.projects.mounts import MountKind, MountRow
 from pyswarm.cli.library.projects.selection import named_services
 from pyswarm.cli.library.projects.summary import ServiceSummary, Summary, summarize_mounts, summarize_services
@@ -202,11 +203,11 @@ def test_a_preference_decides_all_conflicts_but_those_of_databases():
 def test_the_user_is_asked_about_each_of_a_few_conflicts_and_once_about_many(monkeypatch, count, local_wins):
     files = [conflict(f"file{number}") for number in range(count)]
     monkeypatch.setattr(click, "prompt", Mock(side_effect=["local", "cluster"]))
-    monkeypatch.setattr(conflicts, "has_terminal", lambda: False)
+    monkeypatch.setattr(questions, "has_terminal", lambda: False)
     with pytest.raises(FailedPrecondition, match="both you and a program"):
-        conflicts.ask_about(files)
-    monkeypatch.setattr(conflicts, "has_terminal", lambda: True)
-    assert list(conflicts.ask_about(files).values()) == local_wins
+        questions.ask_about(files)
+    monkeypatch.setattr(questions, "has_terminal", lambda: True)
+    assert list(questions.ask_about(files).values()) == local_wins
 
 
 async def test_each_volume_records_only_the_choices_for_its_own_files(monkeypatch):

@@ -12,9 +12,8 @@ from lib.specs.builders import a_node, with_overlay
 from msgspec.structs import replace
 
 from pyswarm.cli.client.storage import stack_volumes
-from pyswarm.cli.commands.compose import up
 from pyswarm.cli.library.projects import images
-from pyswarm.cli.library.up import conversion, submission
+from pyswarm.cli.library.up import attempt, conversion, submission
 from pyswarm.common.rules.node_support.agent_features import TASK_FEATURES
 from pyswarm.common.rules.storage.mount_claims import EXCLUSIVE_MOUNTS
 from pyswarm.manager.store.changes import Update
@@ -105,7 +104,7 @@ def test_a_stack_that_is_removed_during_the_rollout_stays_removed(pyswarm, manag
     write_project(db=1, web=1)
     pyswarm.ok("up", "--no-wait")
     write_project(db=db, web=2)
-    monkeypatch.setattr(up, "watch_release", remove_and_watch)
+    monkeypatch.setattr(attempt, "watch_release", remove_and_watch)
 
     assert "another command has" in pyswarm.fails("up")
     assert not list(manager.snapshot.services())

@@ -1,0 +1,61 @@
+"""What `up` prints: its plan, the progress of its builds and its release, and its result."""
+
+import click
+
+from pyswarm.cli.client.builds.remote_build import RemoteBuildResult
+from pyswarm.cli.commands.following import TerminalProgress, echo_route_lines
+from pyswarm.cli.library.projects.images import RunBuild
+from pyswarm.cli.library.projects.summary_output import summary_text
+from pyswarm.cli.library.up.plan import ProjectPlan
+from pyswarm.cli.library.up.progress import UpProgress
+from pyswarm.cli.library.up.result import UpResult
+from pyswarm.cli.library.up.written_files import describe_recreation
+from pyswarm.cli.progress.build_display import show_build
+from pyswarm.cli.view.services.routes import RouteOverview
+from pyswarm.common.printable import escape_line
+
+
+class UpDisplay(TerminalProgress, UpProgress):
+    def __init__(self, *, quiet: bool) -> None:
+        super().__init__(quiet=quiet)
+        self._shown_plan: str | None = None
+
+    def planned(self, plan: ProjectPlan) -> None:
+        """Print the plan, unless it reads as it did before a question."""
+        text = summary_text(plan.summary)
+        if text == self._shown_plan:
+            return
+
+        self._shown_plan = text
+        click.echo(text)
+        recreated = plan.deploy.recreated_services
+        if recreation := describe_recreation(plan.summary, plan.deployed.tasks, recreated=recreated):
+            click.echo(recreation)
+
+    async def build(self, name: str, run: RunBuild, *, ships_files: bool) -> RemoteBuildResult:
+        return await show_build("quiet" if ships_files or self.is_quiet else "auto", name, run)
+
+    def routes(self, overview: RouteOverview) -> None:
+        """`echo_result` prints them, after the ports."""
+
+
+def echo_result(result: UpResult) -> None:
+    """Print the state of a stack that was deployed, and its URLs."""
+    if result.error is not None or result.status in ("planned", "exited"):
+        return
+
+    if result.status != "unchanged":
+        click.echo(f"Stack {result.summary.stack} is {_state_text(result)}.")
+    for endpoint in result.endpoints:
+        if result.routes is None or not endpoint.is_route:
+            click.echo(escape_line(str(endpoint)))
+    if result.routes is not None:
+        echo_route_lines(result.routes, quiet=False)
+    if result.public_address:
+        click.echo(f"The cluster's public address is {result.public_address}.")
+
+
+def _state_text(result: UpResult) -> str:
+    if result.status == "submitted":
+        return "being deployed"
+    return "deployed, but not all its services work" if result.failing_services else "up"
