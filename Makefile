@@ -238,6 +238,7 @@ $(VENV)/.ready-for-docs: $(VENV)/pyvenv.cfg requirements.lock | $(VENV)/.ready
 BENCH_PACKAGES_volumes = rsync
 BENCH_PACKAGES_sync-volumes = mmdebstrap qemu-system-x86
 BENCH_PACKAGES_encryption = mmdebstrap qemu-system-x86 wireguard-tools
+BENCH_PACKAGES_peers = mmdebstrap
 BENCH_PACKAGES_routes = wrk
 BENCH_PACKAGES_consensus = golang-go golang-etcd-server-dev
 BENCH_PACKAGES_scheduler = golang-go golang-google-grpc-dev $(patsubst %,golang-github-%-dev,docker-go-events docker-go-metrics \
