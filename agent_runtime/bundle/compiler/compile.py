@@ -145,7 +145,9 @@ def _assemble_rootfs(
         w.field = "hooks"
         terminals.sync_with_parent(w, handover.slot("sync"), terminals.HOOKS)
     mount_writer.finish()
-    if mask_index == len(mounts):
+    # A bind mount of the host's /proc has covered the earlier masks.
+    covers_proc = any(mount.destination == "/proc" for _, mount in mounts[mask_index:])
+    if mask_index == len(mounts) or covers_proc:
         _mask_paths(w, rootfs, spec, initial_mounts)
     return rootfs, cwd
 

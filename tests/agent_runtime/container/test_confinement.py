@@ -331,6 +331,14 @@ async def test_a_monitoring_container_can_mount_the_hosts_sys(host: RuntimeHost)
     assert await host.shell(script, mounts=mounts) == (0, sorted(os.listdir("/sys/class/net")))
 
 
+async def test_a_monitoring_container_can_mount_the_hosts_proc_and_its_masks_stay(host: RuntimeHost) -> None:
+    mounts = [types.Mount(type=types.BIND, source="/proc", target="/proc")]
+    script = f"cat /proc/{os.getpid()}/comm; wc -c < /proc/keys; "
+    script += "(: >> /proc/sys/kernel/domainname) 2>/dev/null || echo protected"
+    own_name = Path("/proc/self/comm").read_text().strip()
+    assert await host.shell(script, mounts=mounts) == (0, [own_name, "0", "protected"])
+
+
 async def test_a_mount_target_cannot_be_redirected_by_a_link_in_a_volume(host: RuntimeHost, tmp_path: Path) -> None:
     volume, outside = tmp_path / "volume", tmp_path / "outside"
     volume.mkdir()

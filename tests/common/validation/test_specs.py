@@ -192,7 +192,7 @@ BAD: list[tuple[str, ServiceSpec]] = [
     ("not absolute", with_container(mounts=(Mount(source="/a", target="b"),))),
     ("not absolute", with_container(mounts=(Mount(source="/a", target="/b/../../etc"),))),
     ("container's root", with_container(mounts=(Mount(source="/a", target="//"),))),
-    ("may not have the target /proc", with_container(mounts=(Mount(source="/proc", target="/proc"),))),
+    ("may not have the target /proc", with_container(mounts=(Mount(source="/srv", target="/proc"),))),
     ("may not have the target /dev", with_container(mounts=(Mount(source="/srv", target="/dev/"),))),
     ("may not have the target /sys/x", with_container(mounts=(Mount(MountType.TMPFS, target="/sys/x"),))),
     ("two mounts", with_container(mounts=(Mount(source="/a", target="/b"), Mount(source="/c", target="/b/")))),
