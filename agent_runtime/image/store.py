@@ -32,7 +32,7 @@ from pyswarm.agent_runtime.image.writer import ImageWriter, image_name
 from pyswarm.agent_runtime.kernel.files.trees import remove_partial
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.common.concurrency.keyed_locks import KeyedLocks
-from pyswarm.common.values.image_reference import ImageReference, parse_reference
+from pyswarm.common.values.image_reference import ImageReference, is_one_name, parse_reference
 from pyswarm.proto.errors import (
     FailedPrecondition,
     InvalidArgument,
@@ -375,7 +375,7 @@ class ImageStore:
             else:
                 await self._forget([digest])
             return [matched], []
-        if len(names) > 1 and not force:
+        if not (force or is_one_name(names)):
             raise FailedPrecondition(
                 f"image {image.id.removeprefix('sha256:')[:12]} has {len(names)} names",
                 remedy=f"Remove it by name ({', '.join(names)}), or use --force to remove them all.",

@@ -5,6 +5,7 @@ there means `library/NAME`, and neither tag nor digest means `:latest`.
 """
 
 import re
+from collections.abc import Iterable
 from typing import Final
 
 from msgspec import Struct
@@ -101,6 +102,13 @@ def without_digest(text: str) -> str:
     """Return a reference as lists show it: without the digest, unless it has no tag."""
     name, _, digest = text.partition("@")
     return name if digest and ":" in name.rpartition("/")[2] else text
+
+
+def is_one_name(names: Iterable[str]) -> bool:
+    """Whether an image's names count as one, as in Docker: at most one tag, and digests of the same repository."""
+    references = [parse_reference(name) for name in names]
+    tags = [reference for reference in references if not reference.digest]
+    return len(tags) <= 1 and len({reference.name for reference in references}) <= 1
 
 
 def _split_registry(text: str, name: str) -> tuple[str, str]:

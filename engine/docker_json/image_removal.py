@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from pyswarm.common.docker_api.container_state import UP, ContainerView
 from pyswarm.common.docker_api.image_list import is_image_name, names_of
-from pyswarm.common.values.image_reference import parse_reference
+from pyswarm.common.values.image_reference import is_one_name, parse_reference
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
@@ -22,12 +22,11 @@ def check_removal(name: str, image: pb.Image, using_containers: Sequence[pb.Cont
                 remedy="",
             )
         return
-    tags = names_of(image)[0]
     if running := [container for container in containers if container.state in UP]:
         reason = f"(cannot be forced) - image is being used by running container {running[0].id[:12]}"
     elif force:
         return
-    elif len(tags) > 1 or len({parse_reference(ref).name for ref in image.references}) > 1:
+    elif not is_one_name(image.references):
         reason = "(must be forced) - image is referenced in multiple repositories"
     elif containers:
         reason = f"(must be forced) - image is being used by stopped container {containers[0].id[:12]}"

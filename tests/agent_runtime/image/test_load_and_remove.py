@@ -230,6 +230,15 @@ async def test_one_of_several_names_is_untagged_only(store: ImageStore) -> None:
     assert (await store.resolve(ONE.id)).references == ("docker.io/library/one:1",)
 
 
+async def test_the_name_that_a_service_pinned_does_not_keep_an_id_from_being_removed(store: ImageStore) -> None:
+    pinned = f"one:1@{'sha256:' + 'a' * 64}"
+    await load(store, ("one:1", ONE), (pinned, ONE), ("two:1", TWO), (pinned.replace("one", "other"), TWO))
+
+    assert (await store.remove(ONE.id, force=False, in_use=unused))[1] == [ONE.id]
+    with pytest.raises(FailedPrecondition, match="2 names"):
+        await store.remove(TWO.id, force=False, in_use=unused)
+
+
 async def test_an_image_pulled_for_a_service_is_removed_by_its_listed_name(store: ImageStore) -> None:
     first, second = f"one:1@{'sha256:' + 'a' * 64}", f"one:1@{'sha256:' + 'b' * 64}"
     await load(store, (first, ONE), ("two:1", TWO))
