@@ -11,7 +11,7 @@ from typing import Final
 
 from pyswarm.cli import notices
 from pyswarm.common import is_root_in_users_folder
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.paths import NodePaths
 
 DEFAULT_CONTEXT: Final = "default"
@@ -39,6 +39,12 @@ class SelectedContext:
 
     def __str__(self) -> str:
         return f"context {self.name}" if self.credentials is None else f"the cluster in {self.name}"
+
+    def require_existing(self) -> None:
+        """Raise NotFound for a misspelled name, before an error that would describe it as another cluster."""
+        directory = (self.config or config_directory()) / "contexts" / self.name
+        if self.credentials is None and not os.path.exists(directory):
+            raise no_such_context(self.name)
 
     def announce(self, detail: str = "") -> None:
         """Tell the user, once, which cluster the command is about to change."""
@@ -91,6 +97,8 @@ def select_settings(*, root: str, host: str, context: str, node: str = "") -> Se
     settings = _select_cluster(root=root, host=host, context=context)
     lab_directory = _lab_directory(settings.context) if settings.context else None
     if lab_directory is None:
+        if node and settings.context:
+            settings.context.require_existing()
         if node:
             raise _not_a_lab(settings)
         return settings
@@ -137,6 +145,13 @@ def _not_a_lab(settings: Settings) -> FailedPrecondition:
         f"--node selects a host of a lab, but {settings.host or settings.context or 'this machine'} is not a lab",
         remedy="Select the context of a lab with an uplink: see `pyswarm context ls`. "
         "In any other cluster, run the command on that node, as with `ssh NODE pyswarm …`.",
+    )
+
+
+def no_such_context(name: str) -> NotFound:
+    return NotFound(
+        f"no such context: {name}",
+        remedy="Run `pyswarm context ls` to list the contexts, and `pyswarm context use NAME` to choose one.",
     )
 
 

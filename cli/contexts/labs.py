@@ -3,7 +3,7 @@
 import glob
 import os
 import sys
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
@@ -19,6 +19,8 @@ from pyswarm.proto.paths import NodePaths
 LABS: Final = Path("/var/lib/pyswarm-lab")
 """The folder of root's labs. Those of any other user are in `user_labs()`."""
 DEFAULT_LAB: Final = "lab"
+_HOST_ADDRESS_PREFIX: Final = "10.77."
+"""Every lab's hosts have such addresses: deploy/lab/topology.py."""
 STATUS_SOCKET: Final = "uplink.sock"
 """In a lab's folder. The uplink reads one line from each connection, and answers with an `UplinkStatus`.
 
@@ -190,3 +192,19 @@ def lab_advice(paths: NodePaths) -> str:
         )
     connect = lab_command("up", directory, "--uplink")
     return f"This machine has a sealed lab. `{connect}` gives you a context for it.\n{shell}"
+
+
+def refuse_joining_lab(paths: NodePaths, managers: Iterable[str], *, own_addresses: Iterable[str]) -> None:
+    """Raise FailedPrecondition for a `join` that was meant for a lab's host, and would make this machine a node."""
+    is_for_lab = all(manager.startswith(_HOST_ADDRESS_PREFIX) for manager in managers)
+    is_on_that_network = any(address.startswith(_HOST_ADDRESS_PREFIX) for address in own_addresses)
+    if paths.root != Path("/") or not is_for_lab or is_on_that_network:
+        return
+
+    labs = [*lab_directories(user_labs(os.environ.get("SUDO_USER", ""))), *lab_directories(LABS)]
+    if labs:
+        raise FailedPrecondition(
+            f"the manager's address belongs to lab {labs[0].name}, which only its own hosts can join",
+            remedy=f"`{lab_command('add', labs[0], '--no-join')}` starts a host, and prints the command that joins it. "
+            "If you mean a real manager with that address, give its host name.",
+        )

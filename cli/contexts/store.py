@@ -32,6 +32,7 @@ from pyswarm.cli.settings import (
     current_context,
     current_context_file,
     give_to_home_owner,
+    no_such_context,
 )
 from pyswarm.common.atomic_file import Sync, open_atomic
 from pyswarm.common.values.firewall_ports import FirewallPorts, FirewallRule
@@ -281,13 +282,6 @@ def directory_of(name: str) -> Path:
             remedy="Use up to 64 letters, digits and the characters _.+-, beginning with a letter or digit.",
         )
     return config_directory() / "contexts" / name
-
-
-def no_such_context(name: str) -> NotFound:
-    return NotFound(
-        f"no such context: {name}",
-        remedy="Run `pyswarm context ls` to list the contexts, and `pyswarm context use NAME` to choose one.",
-    )
 
 
 def _is_name(name: str) -> bool:

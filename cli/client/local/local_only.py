@@ -31,6 +31,7 @@ def require_local_node(settings: Settings) -> None:
             remedy=f"Run it there, as with `ssh {machine} pyswarm …`, or leave out --host and PYSWARM_HOST.",
         )
     if settings.context is not None:
+        settings.context.require_existing()
         raise FailedPrecondition(
             f"this command acts on the local machine, not on {settings.context}",
             remedy="Run it on a node of that cluster, as with `ssh NODE pyswarm …`. "

@@ -23,6 +23,7 @@ from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.membership.if_needed import check_connected, check_existing_node, is_option_set
 from pyswarm.cli.commands.shared import address_options, echo_stderr, echo_warnings
+from pyswarm.cli.contexts.labs import refuse_joining_lab
 from pyswarm.cli.doctor.moved_managers import probe_moved_managers
 from pyswarm.cli.doctor.path_findings import path_findings
 from pyswarm.cli.doctor.probe_paths import probe_paths
@@ -112,6 +113,7 @@ def join(
     if runtime == "docker" and raft_port:
         raise click.UsageError("--raft-port does not apply to --runtime docker: such a node cannot be a manager.")
     addresses = node_addresses(settings, advertise_addr)
+    refuse_joining_lab(settings.paths, remotes, own_addresses=(entry.address for entry in addresses))
     advertise_addr, listen_addr, ports = split_port_flags(advertise_addr, listen_addr, raft_port, addresses)
     managers = list(dict.fromkeys(map(with_port, remotes)))
     # On a repeated join, do not detect the address again: running containers may have added addresses.
