@@ -37,6 +37,8 @@ TOP = KnownKeys(
     ignored={"name": "the stack name comes from the command line"},
     refused={
         "include": "Give every file on the command line: -c A -c B.",
+        "jobs": "Write each job under `services:`, with `deploy: {mode: replicated-job}`. "
+        "For a scheduled one, add `schedule: {cron: EXPRESSION}` there.",
         "models": _MODELS_REMEDY,
     },
 )

@@ -7,6 +7,7 @@ from functools import reduce
 from msgspec import Struct
 from msgspec.structs import replace
 
+from pyswarm.cli.compose.blame import position_of_cause
 from pyswarm.cli.compose.containers.companions import companion_entries, map_container_tables
 from pyswarm.cli.compose.containers.mounts import MountSources
 from pyswarm.cli.compose.containers.variables import ReadText, with_env_files_inlined
@@ -26,6 +27,7 @@ from pyswarm.cli.compose.secrets_configs import StackData, declared_payloads
 from pyswarm.cli.compose.serialize import serialize_tree
 from pyswarm.cli.compose.service import StackContext, service_of
 from pyswarm.cli.compose.service_networks import service_networks_of
+from pyswarm.cli.compose.trees import scalars_in
 from pyswarm.cli.compose.volumes import volumes_of
 from pyswarm.common.problems import raise_if_any
 from pyswarm.common.specs.affinity import with_stack_name
@@ -241,10 +243,30 @@ def _service(services: Section, name: str, context: StackContext, warnings: Warn
     try:
         raise_if_any(section.path, service_problems(spec))
     except InvalidArgument as error:
-        raise failure(
-            _location_of_problems(section, spec) or services.table.keys[name], error.message, error.remedy
-        ) from error
+        location = _location_among_files(section, name, context) or _location_of_problems(section, spec)
+        raise failure(location or services.table.keys[name], error.message, error.remedy) from error
     return spec
+
+
+def _location_among_files(service: Section, name: str, context: StackContext) -> FilePosition | None:
+    """Return the position of the first problem's cause, if the service has values from another file than its own."""
+    if all(scalar.location.file == service.location.file for scalar in scalars_in(service.table)):
+        return None
+
+    def first_problem(table: Node) -> str:
+        assert isinstance(table, Table)
+        spec = service_of(Section(table, service.path), name, context, Warnings())
+        return next((problem.message for problem in service_problems(spec)), "")
+
+    original = first_problem(service.table)
+
+    def is_cured(table: Node) -> bool:
+        try:
+            return first_problem(table) != original
+        except InvalidArgument:
+            return False  # a required value was removed
+
+    return position_of_cause(service.table, is_cured)
 
 
 def _location_of_problems(service: Section, spec: ServiceSpec) -> FilePosition | None:

@@ -41,7 +41,7 @@ _MOUNT_OVERRIDES = "x-pyswarm"
 """A table whose keys are paths; cli/library/projects/mounts reads it."""
 _INCLUDE = KnownKeys(frozenset({"path", "project_directory", "env_file"}))
 _EXTENDS = KnownKeys(frozenset({"service", "file"}))
-_RESOURCES = ("services", "networks", "volumes", "secrets", "configs", "models")
+_RESOURCES = ("services", "networks", "volumes", "secrets", "configs", "models", "jobs")
 
 
 class ComposeFile(NamedTuple):
@@ -130,7 +130,11 @@ def _with_includes(document: Document, scope: _Scope, sources: Sources) -> Docum
             for name, node in project.section(kind).table.entries.items():
                 earlier = resources.get(name)
                 resources[name] = node if earlier is None else _resolve_conflict(kind, name, earlier, node, sources)
-    tables = {kind: table_node(resources, top.location) for kind, resources in included.items() if resources}
+    tables = {
+        kind: table_node(resources, next(iter(resources.values())).location)
+        for kind, resources in included.items()
+        if resources
+    }
     own = document._replace(tree=without_keys(top.table, {"include"}))
     return document._replace(tree=merge_documents(table_node(tables, top.location), own))
 

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Sequence, Table, failure
 from pyswarm.cli.compose.loader.json_text import JsonParser, MalformedJson
-from pyswarm.cli.compose.loader.limits import CHARACTERS_MAX, too_large
+from pyswarm.cli.compose.loader.limits import CHARACTERS_MAX, COMPOSE_CHARACTERS_MAX, too_large
 from pyswarm.cli.compose.loader.yaml_text import YamlParser
 from pyswarm.proto.errors import InvalidStackFile
 
@@ -85,8 +85,9 @@ class _Parsed(NamedTuple):
 
 
 def _parse(text: str, file: str, *, is_compose: bool, is_project: bool = False) -> _Parsed:
-    if len(text) > CHARACTERS_MAX:
-        raise too_large(FilePosition(file, 1, 1), CHARACTERS_MAX, "characters")
+    characters_max = COMPOSE_CHARACTERS_MAX if is_compose else CHARACTERS_MAX
+    if len(text) > characters_max:
+        raise too_large(FilePosition(file, 1, 1), characters_max, "characters")
     text = text.removeprefix("\ufeff")  # a caller of the Python client may have decoded the file itself
     yaml = YamlParser(text, file, is_compose=is_compose, is_project=is_project)
     if not _JSON_START.match(text):

@@ -7,6 +7,8 @@ from pyswarm.cli.compose.document import FilePosition, failure
 from pyswarm.proto.errors import InvalidStackFile
 
 CHARACTERS_MAX = 64 * 1024**2
+COMPOSE_CHARACTERS_MAX = 8 * 1024**2
+"""Several times what one deploy can hold. Manifests may be larger, since they often have objects that are skipped."""
 DEPTH_MAX = 64
 VALUES_MAX = 1_500_000
 """The limit for one file, once every alias is expanded."""

@@ -25,6 +25,7 @@ from pyswarm.cli.compose.loader.limits import ALIASED_VALUES_MAX, DEPTH_MAX, VAL
 from pyswarm.proto.errors import InvalidStackFile
 
 _TYPE_TAGS = frozenset(f"tag:yaml.org,2002:{name}" for name in ("int", "float", "bool", "null"))
+_MERGE_TAG = "tag:yaml.org,2002:merge"
 _TAGS = _TYPE_TAGS | {"!", *(f"tag:yaml.org,2002:{name}" for name in ("str", "seq", "map"))}
 RESET, OVERRIDE = "!reset", "!override"
 _HELM_ACTION = re.compile(r"\{\{-? ?(?:\.Values|\.Release|\.Chart|include |template |if |range |with |toYaml )")
@@ -122,6 +123,8 @@ class YamlParser:
         tag = event.tag
         if self._is_project and tag in (RESET, OVERRIDE):
             self.merge_tags[location], tag = tag, None
+        if tag == _MERGE_TAG:  # yq spells out the tag that a plain `<<` has
+            tag = None
         if tag is not None and tag not in _TAGS:
             raise failure(location, f"the YAML tag {tag} is not supported", "Remove the tag.")
         if type(event) is ScalarEvent:

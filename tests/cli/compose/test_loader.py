@@ -1,6 +1,7 @@
 """Manifests load as several YAML or JSON documents, with positions and within limits."""
 
 import json
+from collections.abc import Callable
 from random import Random
 
 import pytest
@@ -61,6 +62,17 @@ def test_a_script_keeps_its_comments_in_a_manifest_but_not_in_a_compose_file() -
 
 def test_type_tags_decide_whether_a_value_is_text() -> None:
     assert load('a: !!str 1\nb: !!int "1"\nc: "true"') == [{"a": "1", "b": 1, "c": "true"}]
+
+
+def test_a_merge_key_may_have_its_tag_as_yq_writes_it() -> None:
+    text = "a: &a {x: y}\nb:\n  !!merge <<: *a\n  z: w\n"
+    assert load(text) == [value_of(parse_document(text, "f"))] == [{"a": {"x": "y"}, "b": {"x": "y", "z": "w"}}]
+
+
+@pytest.mark.parametrize("parse", [parse_document, documents.parse_project_file])
+def test_a_compose_file_that_is_far_too_large_is_refused_unparsed(parse: Callable[[str, str], object]) -> None:
+    with pytest.raises(InvalidStackFile, match="f:1:1: the file has more than 8,388,608 characters"):
+        parse("]" * (8 * 1024**2 + 1), "f")
 
 
 def test_json_words_in_a_row_are_separate_values() -> None:

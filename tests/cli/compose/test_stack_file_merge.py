@@ -3,6 +3,7 @@
 import pytest
 
 from pyswarm.cli.compose import parse_stack
+from pyswarm.proto.errors import InvalidStackFile
 from pyswarm.proto.model.spec import ContainerSpec, HealthConfig, LogDriver, ServiceSpec
 
 
@@ -58,3 +59,17 @@ def test_a_later_file_disables_a_check() -> None:
 def test_a_later_file_overrides_the_secret_at_a_path() -> None:
     found = merged("secrets: [{source: key, mode: 0400}]", "secrets: [{source: new, target: key, mode: 0440}]")
     assert [(s.secret_name, s.file.name, s.file.mode) for s in found.secrets] == [("new", "key", 0o440)]
+
+
+@pytest.mark.parametrize(
+    ("bodies", "position"),
+    [
+        (["volumes: ['/a:/a', '/srv:/proc']", "user: app"], "1.yaml:3:24"),
+        (["volumes: ['/srv:/proc']", "volumes: ['/a:/a']"], "1.yaml:3:15"),
+        (["volumes: ['/a:/a']", "volumes: ['/srv:/proc']", "user: app"], "2.yaml:3:15"),
+        (["volumes: [{type: bind, source: /srv, target: /proc}]", "user: app"], "1.yaml:3:15"),
+    ],
+)
+def test_an_invalid_service_is_reported_in_the_file_that_has_the_cause(bodies: list[str], position: str) -> None:
+    with pytest.raises(InvalidStackFile, match=f"^{position}: services.web: a mount may not have the target /proc"):
+        service(*bodies)

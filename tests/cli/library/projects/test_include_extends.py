@@ -1,5 +1,6 @@
 """Merging a project's files: overrides, `include`, `extends` and `volumes_from`."""
 
+import re
 from pathlib import Path
 
 import pytest
@@ -145,3 +146,15 @@ def test_includes_that_double_at_each_level_reach_a_limit(folder: Folder, monkey
     monkeypatch.setattr(sources, "VALUES_MAX", 10_000)
     folder.write({f"{level}.yml": f"include: [{level + 1}.yml, {level + 1}.yml]" for level in range(30)})
     assert "expands to more than 10,000 values" in folder.write({"30.yml": ""}).error(files=("0.yml",))
+
+
+@pytest.mark.parametrize("file", ["compose.yaml", "compose.override.yaml", "included.yaml"])
+def test_jobs_are_refused_in_their_file_with_the_way_to_write_them(folder: Folder, file: str):
+    files = {
+        "compose.yaml": "include: [included.yaml]\nservices: {web: {image: a}}\n",
+        "compose.override.yaml": "services: {web: {user: a}}\n",
+        "included.yaml": "services: {db: {image: a}}\n",
+    }
+    files[file] += "jobs: {report: {image: a}}\n"
+    error = folder.write(files).error()
+    assert re.match(rf"{file}:\d:\d+: jobs is not supported\n.*mode: replicated-job", error)
