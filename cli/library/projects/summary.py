@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from pyswarm.cli.library.projects.mounts import MountRow
 from pyswarm.cli.library.projects.selection import build_name_of
-from pyswarm.cli.library.projects.volumes.external_volumes import may_name
+from pyswarm.cli.library.projects.volumes.external_volumes import VolumeNames
 from pyswarm.common.rules.tasks.member_groups import member_groups, shared_node_storage
 from pyswarm.common.specs.inferred_settings import ORDER_LABEL, RESTART_LABEL
 from pyswarm.common.specs.masking import masked_spec
@@ -166,9 +166,9 @@ def summarize_mounts(
 ) -> Iterator[MountSummary]:
     """`volume_nodes` names the nodes of the existing `local` volumes. It lacks those without the stack's prefix."""
     expected = _expected_nodes(services, others)
+    existing = VolumeNames(volume_nodes)
     for row in rows:
-        names = [name for name in volume_nodes if may_name(row.name, name)]
-        nodes = dict.fromkeys(node for name in names for node in volume_nodes[name])
+        nodes = dict.fromkeys(node for name in existing.named_by(row.name) for node in volume_nodes[name])
         if nodes:
             yield MountSummary(row, tuple(nodes))
         elif row.name in expected:
@@ -181,13 +181,13 @@ def summarize_mounts(
 
 def _expected_nodes(services: Sequence[ServiceSummary], others: Sequence[pb.StackChange]) -> dict[str, dict[str, None]]:
     """Return the nodes of the tasks that mount each volume, in order. Existing cluster volumes are left out."""
-    created = [change.name for change in others if (change.kind, change.action) == ("volume", "created")]
+    created = VolumeNames(change.name for change in others if (change.kind, change.action) == ("volume", "created"))
     expected: dict[str, dict[str, None]] = {}
     for service in services:
         if service.spec is None:
             continue
         for mount in mounts_of(service.spec.task_template):
-            exists = is_cluster_mount(mount) and not any(may_name(mount.source, name) for name in created)
+            exists = is_cluster_mount(mount) and not created.named_by(mount.source)
             if mount.type is MountType.VOLUME and not exists:
                 expected.setdefault(mount.source, {}).update(dict.fromkeys(service.nodes))
     return expected

@@ -109,7 +109,8 @@ def _member_line(group: MemberGroupSummary) -> str:
         return f"Members: {members} (spread over the nodes, and stopped one at a time)"
     return (
         f"Members: {members} (stopped one at a time, but not spread: sharing {first_few(group.shared_storage)} keeps "
-        "them on one node. Add `:ro` to shared files and folders, and give each member its own volumes)"
+        "them on one node. Give each member its own volumes. Give shared files and folders `:ro`, or "
+        "`x-pyswarm: files` if a member changes even their owner or mode, as RabbitMQ does with its cookie)"
     )
 
 

@@ -51,6 +51,9 @@ class DataVolumePlanner:
         self._sources = sources
         self._contents = contents
         self._deployed = deployed
+        self._deployed_mounts: dict[str, list[Mount]] = {}
+        for mount in deployed.mounts:
+            self._deployed_mounts.setdefault(mount.source, []).append(mount)
         self._builds = builds
         self._warnings = warnings
         self.uploads: list[Upload] = []
@@ -69,7 +72,7 @@ class DataVolumePlanner:
     def plan_merge(self, path: str, volume: DataVolume, subpath: str, at: FilePosition) -> bool:
         """Add the image with a path's files. Return False if the path needs none. Raises InvalidStackFile."""
         key = (volume.name, subpath)
-        deployed_mounts = [mount for mount in self._deployed.mounts if (mount.source, mount.subpath) == key]
+        deployed_mounts = [mount for mount in self._deployed_mounts.get(volume.name, ()) if mount.subpath == subpath]
         was_merged = key in self._deployed.merged or any(mount.merge_image for mount in deployed_mounts)
         was_private = any(mount.merge_path for mount in deployed_mounts)
 
@@ -99,7 +102,7 @@ class DataVolumePlanner:
         # The first deploy's author stays, so that a deploy from another checkout restarts nothing.
         deployed_labels = deployed_mount.volume.labels if deployed_mount and deployed_mount.volume else {}
         labels[AUTHOR_LABEL] = deployed_labels.get(AUTHOR_LABEL) or ":".join(map(str, self._sources.author))
-        writers = {(container.image, container.user) for container in self._layout.writers_of(volume)}
+        writers = {(container.image, container.user) for container in self._layout.writers[volume]}
         labels[SOLE_USER_LABEL] = len(writers) == 1
         return labels
 
@@ -140,4 +143,4 @@ class DataVolumePlanner:
         return source.digest if source else ""
 
     def _deployed_mount(self, volume: DataVolume) -> Mount | None:
-        return next((mount for mount in self._deployed.mounts if mount.source == volume.name), None)
+        return next(iter(self._deployed_mounts.get(volume.name, ())), None)

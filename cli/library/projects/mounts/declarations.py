@@ -89,6 +89,8 @@ class Declarations(Struct, frozen=True):
     mounts: tuple[DeclaredMount, ...]
     overrides: Mapping[str, MountKind]
     override_locations: Mapping[str, FilePosition]
+    mount_locations: Mapping[str, FilePosition]
+    """The position of the first mount of each local path."""
 
 
 class _WrittenMount(NamedTuple):
@@ -126,7 +128,12 @@ def read_declarations(project: Project, paths: ProjectPaths) -> Declarations:
     # Which absolute paths are local is known only now, when all overrides have been read.
     mounts = [*reader.mounts, *inactive_writers]
     mounts = [mount if reader.is_local(mount.path) else replace(mount, path="") for mount in mounts]
-    return Declarations(tuple(mounts), reader.overrides, reader.locations)
+
+    mount_locations: dict[str, FilePosition] = {}
+    for mount in mounts:
+        if mount.path:
+            mount_locations.setdefault(mount.path, mount.node.location)
+    return Declarations(tuple(mounts), reader.overrides, reader.locations, mount_locations)
 
 
 def _inactive_mounts(project: Project, paths: ProjectPaths) -> list[DeclaredMount]:

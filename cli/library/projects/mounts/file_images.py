@@ -98,12 +98,9 @@ def shipment_of(source: Source, layout: Layout, sources: Sources, masked: Iterab
 def _selection_of_inner_paths(source: Source, layout: Layout, sources: Sources) -> dict[str, bool]:
     """Exclude the paths in a source that are data or the node's, and include those that an override makes files."""
     selection: dict[str, bool] = {}
-    for path, decision in layout.decisions.items():
+    for path in layout.inner[source.path]:
         relative = sources.entry_path(path, source.path)
-        if not relative:
-            continue
-
-        if decision.kind is not MountKind.FILES:
+        if layout.decisions[path].kind is not MountKind.FILES:
             selection[relative] = False
             if path in layout.data and layout.data[path].is_file:
                 # SQLite would replay the developer's journal into the cluster's database.

@@ -25,7 +25,7 @@ from pyswarm.cli.library.projects.mounts.classification import (
 from pyswarm.cli.library.projects.mounts.contents import FileType, Source, Sources
 from pyswarm.cli.library.projects.mounts.declarations import OVERRIDE_KEY, Container, Declarations, DeclaredMount
 from pyswarm.cli.library.projects.mounts.model import DeployedMounts, MountKind
-from pyswarm.cli.library.projects.mounts.paths import display_path
+from pyswarm.cli.library.projects.mounts.paths import PathIndex, display_path
 from pyswarm.cli.library.projects.mounts.volume_names import data_volume_name, path_of_volume
 from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.errors import InvalidStackFile
@@ -54,16 +54,19 @@ class DataLocation(Struct, frozen=True):
 
 class Layout(Struct, frozen=True):
     """Everything is keyed by source path. `data` also has the paths that no mount names: data inside a mounted
-    directory, and what earlier deployments left.
+    directory, and what earlier deployments left. `inner` has the paths of `decisions` that lie inside each one.
+
+    `writers` are the containers that can write to each volume.
     """
 
     mounts: Mapping[str, Sequence[DeclaredMount]]
     decisions: Mapping[str, Decision]
     data: Mapping[str, DataLocation]
+    inner: Mapping[str, Sequence[str]]
+    writers: Mapping[DataVolume, set[Container]]
 
-    def writers_of(self, volume: DataVolume) -> set[Container]:
-        paths = (path for path, location in self.data.items() if location.volume == volume)
-        return {mount.container for path in paths for mount in self.mounts.get(path, ()) if mount.is_writable}
+    def inner_data(self, path: str) -> list[str]:
+        return [other for other in self.inner[path] if other in self.data]
 
 
 def lay_out(stack: str, declarations: Declarations, sources: Sources, deployed: DeployedMounts) -> Layout:
@@ -91,6 +94,8 @@ class _Planner:
             if mount.path:
                 self._mounts.setdefault(mount.path, []).append(mount)
         self._decisions: dict[str, Decision] = {}
+        self._overridden = PathIndex(self._paths, declarations.overrides)
+        self._decided = PathIndex(self._paths)
         self._data: dict[str, DataLocation] = {}
         self._errors: list[InvalidStackFile] = []
 
@@ -101,9 +106,10 @@ class _Planner:
             if overrides.get(path) not in (MountKind.FILES, MountKind.HOST):
                 self._locate(path, volume, is_file=volume.is_file)
                 self._decisions[path] = Decision(MountKind.DATA, "deployed as a volume")
+                self._decided.add(path)
 
         # A heap by absolute path: parents come first, because a path may join its parent's volume.
-        nested_overrides = [path for path in overrides if any(self._paths.below(path, top) for top in self._mounts)]
+        nested_overrides = filter(PathIndex(self._paths, self._mounts).enclosing, overrides)
         pending = sorted((self._paths.absolute(path), path) for path in {*self._mounts, *nested_overrides})
         while pending:
             _, path = heapq.heappop(pending)
@@ -116,6 +122,7 @@ class _Planner:
             if path in deployed:
                 decision = decision._replace(reason=f"{decision.reason}; the volume {deployed[path].name} is kept")
             self._decisions[path] = decision
+            self._decided.add(path)
 
             # What a task writes to shipped files ends with it, so the data among them needs volumes.
             is_writable = any(mount.is_writable for mount in self._mounts.get(path, ()))
@@ -125,7 +132,21 @@ class _Planner:
                     heapq.heappush(pending, (self._paths.absolute(child), child))
 
         raise_together(self._errors)
-        return Layout(self._mounts, self._decisions, self._data)
+        return Layout(self._mounts, self._decisions, self._data, self._inner_paths(), self._writers())
+
+    def _inner_paths(self) -> dict[str, list[str]]:
+        inner: dict[str, list[str]] = {path: [] for path in self._decisions}
+        for path in self._decisions:
+            for parent in self._decided.enclosing(path):
+                inner[parent].append(path)
+        return inner
+
+    def _writers(self) -> dict[DataVolume, set[Container]]:
+        writers: dict[DataVolume, set[Container]] = {}
+        for path, location in self._data.items():
+            containers = (mount.container for mount in self._mounts.get(path, ()) if mount.is_writable)
+            writers.setdefault(location.volume, set()).update(containers)
+        return writers
 
     def _deployed_volumes(self) -> dict[str, DataVolume]:
         # Not every name can be read back, so the names of the project's paths and of their parents are tried too.
@@ -150,8 +171,7 @@ class _Planner:
 
     def _locate(self, path: str, volume: DataVolume, *, is_file: bool) -> None:
         overrides = self._declarations.overrides
-        applying = (other for other in overrides if other == path or self._paths.below(path, other))
-        override = overrides.get(self._innermost(applying))
+        override = overrides.get(path) or overrides.get(self._innermost(self._overridden.enclosing(path)))
 
         is_merged = override is MountKind.MERGE or (volume.is_mergeable and override is not MountKind.DATA)
         self._data[path] = DataLocation(volume, self._paths.below(path, volume.path), is_file, is_merged)
@@ -280,8 +300,7 @@ class _Planner:
         return source is not None and source.is_source_tree and volume.is_mergeable
 
     def _enclosing_volume(self, path: str) -> DataVolume | None:
-        parents = [other for other in self._decisions if self._paths.below(path, other)]
-        location = self._data.get(self._innermost(parents))
+        location = self._data.get(self._innermost(self._decided.enclosing(path)))
         return None if location is None or location.is_file else location.volume
 
     def _innermost(self, nested_paths: Iterable[str]) -> str:
@@ -329,6 +348,5 @@ def _is_maintained(source: Source, mounts: Sequence[DeclaredMount]) -> bool:
 
 def location_of(path: str, declarations: Declarations) -> FilePosition:
     """Return the position that names a path. For data that no mount names, that of the first local mount."""
-    mounts = [mount for mount in declarations.mounts if mount.path]
-    mount = next((mount for mount in mounts if mount.path == path), None)
-    return mount.node.location if mount else declarations.override_locations.get(path, mounts[0].node.location)
+    first = next(iter(declarations.mount_locations.values()))
+    return declarations.mount_locations.get(path) or declarations.override_locations.get(path, first)

@@ -59,8 +59,33 @@ class ProjectPaths(Struct, frozen=True):
         names = path_below(self._fold(absolute), self._fold(self.absolute(parent)))
         return "/".join(absolute.split("/")[-len(names.split("/")) :]) if names else ""
 
+    def key(self, path: str) -> str:
+        """Return the same text for all names of one path."""
+        return self._fold(self.absolute(path)).rstrip("/")
+
+    def parent_keys(self, path: str) -> list[str]:
+        """Return the keys of all paths that this one is `below`, outermost first."""
+        return [*accumulate(self.key(path).split("/")[:-1], "{}/{}".format)]
+
     def _fold(self, path: str) -> str:
         return path.lower() if self.ignores_case else path
+
+
+class PathIndex:
+    """Finds the paths of a set that enclose a given one, without looking at the others."""
+
+    def __init__(self, project_paths: ProjectPaths, paths: Iterable[str] = ()) -> None:
+        self._project_paths = project_paths
+        self._by_key: dict[str, list[str]] = {}
+        for path in paths:
+            self.add(path)
+
+    def add(self, path: str) -> None:
+        self._by_key.setdefault(self._project_paths.key(path), []).append(path)
+
+    def enclosing(self, path: str) -> list[str]:
+        """Return the paths that `path` is below, outermost first."""
+        return [parent for key in self._project_paths.parent_keys(path) for parent in self._by_key.get(key, ())]
 
 
 def fold_spelling(path: str) -> str:

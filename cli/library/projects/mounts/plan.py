@@ -5,6 +5,7 @@
 
 import posixpath
 from collections.abc import Iterator, Mapping
+from functools import cached_property
 
 from msgspec.structs import replace
 
@@ -72,8 +73,12 @@ class _Rewriter:
         self._declarations = read_declarations(project, sources.paths)
         self._declared_volumes = Section(project.tree, "").section("volumes")
         self._by_container: dict[str, list[DeclaredMount]] = {}
+        self._by_named_volume: dict[str, list[DeclaredMount]] = {}
         for mount in self._declarations.mounts:
             self._by_container.setdefault(mount.container.path, []).append(mount)
+            if mount.syntax is Syntax.NAMED:
+                self._by_named_volume.setdefault(mount.source, []).append(mount)
+        self._deployed_sources = {mount.source for mount in deployed.mounts}
 
         # Each local path is shipped in an image, lies in a volume, or is left to the node.
         self._layout = lay_out(project.name, self._declarations, sources, deployed)
@@ -211,10 +216,8 @@ class _Rewriter:
         neighbours = self._by_container[mount.container.path]
         inner_targets = [other.target for other in neighbours if path_below(other.target, mount.target)]
 
-        for path in sorted(self._layout.data):
+        for path in sorted(self._layout.inner_data(mount.path)):
             relative = self._sources.paths.below(path, mount.path)
-            if not relative:
-                continue
             target = f"{mount.target.rstrip('/')}/{relative}"
             is_hidden = any(target == other or path_below(target, other) for other in inner_targets)
             if not is_hidden and self._needs_own_mount(path, inside=mount.path):
@@ -338,7 +341,7 @@ class _Rewriter:
             return mount.override is MountKind.FILES
 
         exists = volume_name.replace(SLOT, "1") in self._deployed.volumes
-        if exists or any(deployed.source == volume_name for deployed in self._deployed.mounts):
+        if exists or volume_name in self._deployed_sources:
             return False
 
         shipped = (other for other in self._by_container[mount.container.path] if other.path in self._shipments)
@@ -346,11 +349,16 @@ class _Rewriter:
         return names.is_build_product(mount.target, is_in_source_tree=is_in_source_tree)
 
     def _declare_volume(self, name: str, at: FilePosition, labels: Mapping[str, _Value]) -> None:
-        for key, location in self._declared_volumes.table.keys.items():
-            if name in (key, self._volume_name(key)):
-                message = f"volumes.{key}: the name {name} is needed for a mount of this project"
-                raise failure(location, message, "Remove the declaration, and mount the path or no source instead.")
+        if (key := self._declared_keys.get(name)) is not None:
+            message = f"volumes.{key}: the name {name} is needed for a mount of this project"
+            remedy = "Remove the declaration, and mount the path or no source instead."
+            raise failure(self._declared_volumes.table.keys[key], message, remedy)
         self._new_volumes[name] = _node({"name": name, "labels": labels}, at)
+
+    @cached_property
+    def _declared_keys(self) -> dict[str, str]:
+        """The key of each declared volume, by that key and by the volume's name."""
+        return {name: key for key in self._declared_volumes.table.keys for name in (key, self._volume_name(key))}
 
     def _volume_name(self, key: str) -> str:
         return name_in_cluster(self._declared_volumes.section(key), key=key, stack=self._project.name)
@@ -362,7 +370,7 @@ class _Rewriter:
             return volume.flag(SINGLE_NODE_KEY)
 
         is_plain = volume.text("driver") in ("", LOCAL) and not volume.pairs("driver_opts") and not is_external(volume)
-        users = [m for m in self._declarations.mounts if m.syntax is Syntax.NAMED and m.source == key]
+        users = self._by_named_volume.get(key, [])
         is_per_task = has_placeholder(volume.text("name")) or any(mount.container.is_global for mount in users)
         return is_plain and bool(users) and not is_per_task
 

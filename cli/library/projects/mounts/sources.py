@@ -26,7 +26,7 @@ from pyswarm.cli.library.projects.mounts.contents import (
 from pyswarm.cli.library.projects.mounts.declarations import Declarations, read_declarations
 from pyswarm.cli.library.projects.mounts.git_status import GitStatus, IgnoreState, TrackedPaths
 from pyswarm.cli.library.projects.mounts.model import DeployedMounts, MountKind
-from pyswarm.cli.library.projects.mounts.paths import ProjectPaths, fold_spelling
+from pyswarm.cli.library.projects.mounts.paths import PathIndex, ProjectPaths, fold_spelling
 from pyswarm.cli.library.projects.mounts.volume_names import is_data_volume_name, path_of_volume
 from pyswarm.common.specs.storage.database_files import is_database_file
 from pyswarm.common.specs.storage.folder_manifest import USUAL_UMASK, checkout_umask
@@ -100,13 +100,14 @@ def _merged_paths_inside(
     parents: Sequence[str], stack: str, paths: ProjectPaths, deployed: DeployedMounts
 ) -> list[str]:
     """Return the local paths of the stack's mergeable volumes that lie inside one of `parents`."""
+    index = PathIndex(paths, parents)
     merged_paths = []
     for name in deployed.mergeable:
         path_and_type = path_of_volume(stack, name)
         if path_and_type is None:
             continue
         path, _ = path_and_type
-        if any(paths.below(path, parent) for parent in parents):
+        if index.enclosing(path):
             merged_paths.append(path)
     return merged_paths
 

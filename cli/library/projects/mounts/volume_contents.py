@@ -80,7 +80,7 @@ class VolumeContents:
 
         # An earlier merge may have brought what is now data. This one must not delete it.
         spared = {entry.path for entry in division.data if entry.is_tracked or was_private}
-        unmerged_paths = (other for other, location in self._layout.data.items() if not location.is_merged)
+        unmerged_paths = (other for other in self._layout.inner_data(path) if not self._layout.data[other].is_merged)
         spared.update(self._sources.entry_path(other, path) for other in unmerged_paths)
         spared.discard("")
 
@@ -151,15 +151,12 @@ class VolumeContents:
         masks = self._masks.get(path, ()) if location.is_merged else ()
         inner = dict.fromkeys(masks, left_out)
 
-        for other, decision in self._layout.decisions.items():
+        for other in self._layout.inner[path]:
             relative = self._sources.entry_path(other, path)
-            if not relative:
-                continue
-
             is_in_same_volume = other in self._layout.data and self._layout.data[other].volume == location.volume
             if is_in_same_volume:
                 inner[relative] = self.division(other)
-            elif decision.kind is not MountKind.FILES:
+            elif self._layout.decisions[other].kind is not MountKind.FILES:
                 inner[relative] = left_out
                 # SQLite would replay the developer's journal into the cluster's database.
                 for suffix in names.SQLITE_SUFFIXES:

@@ -3,6 +3,7 @@
 As under Compose, a volume that the project creates has a label. So it can be recognized without the project's files.
 """
 
+from bisect import bisect_left, bisect_right
 from collections.abc import Collection, Iterable
 
 from msgspec.structs import replace
@@ -40,7 +41,7 @@ def declared_names(project: Project) -> set[str]:
 
 
 def deletable_volumes(
-    volumes: Iterable[StackVolume],
+    volumes: Collection[StackVolume],
     project: Project | None,
     *,
     removed: Iterable[ServiceSpec],
@@ -52,11 +53,12 @@ def deletable_volumes(
     if project is not None:
         external = ((key, entry) for key, entry in _volumes(project).items() if is_external(entry))
         spared |= {name_in_cluster(entry, key=key, stack=project.name) for key, entry in external}
-    return [volume for volume in volumes if not any(may_name(source, volume.name) for source in spared)]
+    spared_names = _names_among(volumes, spared)
+    return [volume for volume in volumes if volume.name not in spared_names]
 
 
 def volumes_of_services(
-    volumes: Iterable[StackVolume], specs: Iterable[ServiceSpec], project: Project | None, keys: Collection[str]
+    volumes: Collection[StackVolume], specs: Iterable[ServiceSpec], project: Project | None, keys: Collection[str]
 ) -> list[StackVolume]:
     """Return the volumes that `specs` mount, and the named ones of the services `keys`, which need not be deployed."""
     sources = {mount.source for spec in specs for mount in _named_mounts(spec)}
@@ -65,7 +67,8 @@ def volumes_of_services(
         named = {mount.source for mount in mounts if mount.syntax is Syntax.NAMED and mount.container.service in keys}
         entries = ((key, entry) for key, entry in _volumes(project).items() if key in named)
         sources |= {name_in_cluster(entry, key=key, stack=project.name) for key, entry in entries}
-    return [volume for volume in volumes if any(may_name(source, volume.name) for source in sources)]
+    names = _names_among(volumes, sources)
+    return [volume for volume in volumes if volume.name in names]
 
 
 def unlisted_volumes(stack: str, specs: Iterable[ServiceSpec]) -> list[str]:
@@ -80,10 +83,25 @@ def cluster_volumes(stack: str, specs: Iterable[ServiceSpec]) -> list[str]:
     return sorted(name for name in names if name.startswith(f"{stack}_"))
 
 
-def may_name(source: str, volume: str) -> bool:
-    """Whether a mount's source names this volume for some task. A placeholder may stand for any text."""
-    prefix, placeholder, rest = source.partition("{{")
-    return volume.startswith(prefix) and volume.endswith(rest.rpartition("}}")[2]) if placeholder else volume == source
+class VolumeNames:
+    """Finds the volumes that a mount's source names for some task. A placeholder may stand for any text."""
+
+    def __init__(self, names: Iterable[str]) -> None:
+        self._names = sorted(names)
+
+    def named_by(self, source: str) -> list[str]:
+        prefix, placeholder, rest = source.partition("{{")
+        first = bisect_left(self._names, prefix)
+        if not placeholder:
+            return [name for name in self._names[first : first + 1] if name == source]
+
+        end = bisect_right(self._names, prefix, key=lambda name: name[: len(prefix)])
+        return [name for name in self._names[first:end] if name.endswith(rest.rpartition("}}")[2])]
+
+
+def _names_among(volumes: Iterable[StackVolume], sources: Iterable[str]) -> set[str]:
+    names = VolumeNames(volume.name for volume in volumes)
+    return {name for source in sources for name in names.named_by(source)}
 
 
 def _named_mounts(spec: ServiceSpec) -> Iterable[Mount]:

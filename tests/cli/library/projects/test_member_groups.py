@@ -70,4 +70,6 @@ def test_the_plan_shows_each_group_in_one_line():
 
 def test_the_plan_says_why_members_are_not_spread():
     (line,) = member_lines(service("a", own("a"), SHARED), service("b", own("b"), SHARED))
-    assert "sharing shop_conf keeps them on one node. Add `:ro`" in line
+    assert "sharing shop_conf keeps them on one node." in line
+    # RabbitMQ's entry point changes the owner of the cookie that its members share, and exits if it cannot.
+    assert "`x-pyswarm: files` if a member changes even their owner or mode" in line

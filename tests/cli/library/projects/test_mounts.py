@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import yaml
 from lib.complexity.growth import GROWTH_MAX, growth
 from lib.projects.project_mounts import Folder, Planned
 from msgspec.structs import replace
@@ -18,6 +19,8 @@ from pyswarm.cli.library.projects.mounts.deployed import private_copies_of
 from pyswarm.cli.library.projects.mounts.volume_contents import is_seed_image
 from pyswarm.cli.library.projects.mounts.volume_names import data_volume_name, path_of_volume
 from pyswarm.cli.library.projects.pipeline import translate_project
+from pyswarm.cli.library.projects.summary import ServiceSummary, summarize_member_groups, summarize_mounts
+from pyswarm.common.rules.tasks.member_groups import shared_node_storage
 from pyswarm.common.specs.storage.folder_manifest import AUTHOR, AUTHOR_LABEL, SOLE_USER_LABEL, Origin
 from pyswarm.common.values.volume_name import is_volume_name
 from pyswarm.proto.errors import InvalidStackFile
@@ -503,3 +506,34 @@ def test_planning_grows_in_proportion_to_the_ignored_files(folder: Folder, mount
 
     folder.plan(web=[mount])  # the first call also fills caches
     assert growth(planning, sizes=(100, 1000)) <= GROWTH_MAX
+
+
+def test_members_that_get_a_private_copy_of_their_cookie_can_change_it_and_are_spread(folder: Folder) -> None:
+    folder.write({".erlang.cookie": "secret"})
+    members = {name: ["./.erlang.cookie:/lib/.erlang.cookie", f"./{name}-data:/data"] for name in ("mq1", "mq2")}
+    assert list(shared_node_storage(folder.plan(**members).stack.services))
+
+    planned = folder.plan(top={"x-pyswarm": {"./.erlang.cookie": "files"}}, **members)
+    assert not list(shared_node_storage(planned.stack.services))
+    assert planned.mounts["mq1:/lib/.erlang.cookie"].writable
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("source", ["data{}", "./data{}", ""], ids=["named", "folder", "anonymous"])
+def test_planning_grows_in_proportion_to_the_services_with_a_volume_each(folder: Folder, source: str) -> None:
+    def plan(deployed: DeployedMounts) -> None:
+        planned = folder.plan(deployed)
+        services = [ServiceSummary(spec.name, "create", spec=spec) for spec in planned.stack.services]
+        volume_nodes = {row.name: ["m1"] for row in planned.plan.rows}
+        assert len(list(summarize_mounts(planned.plan.rows, services, volume_nodes, stack="shop"))) == len(services)
+        list(summarize_member_groups(services, {}))
+
+    def planning(size: int) -> Callable[[], None]:
+        sources = [source.format(number) for number in range(size)]
+        mounts = [f"{name}:/data".removeprefix(":") for name in sources]
+        services = {f"s{number}": {"image": "registry.test/app", "volumes": [mounts[number]]} for number in range(size)}
+        volumes = {name: {} for name in sources if name.isalnum()}
+        folder.write({"compose.yaml": yaml.safe_dump({"services": services, "volumes": volumes})})
+        return partial(plan, folder.plan().running())
+
+    assert growth(planning, sizes=(50, 200, 500), most=20_000_000) <= GROWTH_MAX
