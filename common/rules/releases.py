@@ -2,12 +2,17 @@
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
+from typing import Final
 
 from msgspec import Struct
 
 from pyswarm.common.values.human import iso_time
 from pyswarm.proto.model.releases import ChangedService, Phase, ReleaseFailure, ReleaseStatus, StackLock
 from pyswarm.proto.model.routes import Maintenance
+
+CREATED: Final = "created"
+REMOVED: Final = "removed"
+"""These take the place of the field in a `HandChange` that concerns a whole service."""
 
 
 class StackHistory(Struct, frozen=True):
@@ -52,7 +57,8 @@ def describe_hand_changes(services: Iterable[ChangedService]) -> Iterator[str]:
         for change in service.changes:
             fields[change.user, change.at].append(change.field)
         for (user, at), names in fields.items():
-            yield f"{service.name}: {user} changed {', '.join(names)} at {iso_time(at)}"
+            action = f"{names[0]} it" if names[0] in (CREATED, REMOVED) else f"changed {', '.join(names)}"
+            yield f"{service.name}: {user} {action} at {iso_time(at)}"
 
 
 def describe_overwriting(hand_changes: Iterable[str]) -> str:

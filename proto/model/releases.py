@@ -27,9 +27,9 @@ class Phase(StrEnum):
 
 class ReleasePolicy(StrEnum):
     PAUSE = ""
-    """Swarm's, for `stack deploy`: all services change at once, and one that fails stays as it is."""
+    """Swarm's, for `stack deploy`: all services change at once, and one that fails follows its failure action."""
     UNDO = "undo"
-    """For `up`: services change in stages, all must serve, and a failure restores what ran before."""
+    """For `up`: services change in stages, and a failure restores what ran before."""
     FOREGROUND = "foreground"
     """For `up --exit-code-from`: services change in stages, and the client judges their exits."""
 
@@ -122,6 +122,8 @@ class ReleaseStatus(Struct, frozen=True, omit_defaults=True, gc=False):
     note: str = ""
     warnings: tuple[str, ...] = ()
     reverted: tuple[ChangedService, ...] = ()
+    changed_by_hand: tuple[ChangedService, ...] = ()
+    lost_images: tuple[str, ...] = ()
     has_worked: bool = False
     replaced_payloads: tuple[str, ...] = ()
     size_bytes: int = 0
@@ -159,6 +161,7 @@ class ServiceCheck(Struct, frozen=True, omit_defaults=True, gc=False):
     must_complete: bool = False
     accepts_paused_update: bool = False
     is_looping: bool = False
+    awaits_monitor: bool = False
 
 
 class DataStep(StrEnum):

@@ -41,6 +41,8 @@ def _details(status: ReleaseStatus) -> Iterator[str]:
     elif status.phase in (Phase.WAITING, Phase.SUPERSEDED):
         yield status.note
     yield from (f"overwrote {line}" for line in describe_hand_changes(status.reverted))
+    yield from (f"then by hand {line}" for line in describe_hand_changes(status.changed_by_hand))
+    yield from (f"its image {image} is lost" for image in status.lost_images)
 
 
 def diff_lines(kind: str, name: str, action: str, differences: Sequence[str]) -> Iterator[str]:

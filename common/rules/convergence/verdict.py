@@ -155,7 +155,7 @@ def _is_pause_accepted(service: Service, goal: Goal) -> bool:
 
 def _has_passed_its_checks(service: Service, observation: Observation, goal: Goal) -> bool:
     """Whether `up` need not wait for the managers to end an update, which they do after its monitor period."""
-    if not goal.watch.is_thorough or service.update_status.state is not UpdateState.UPDATING:
+    if not goal.watch.may_skip_monitor or service.update_status.state is not UpdateState.UPDATING:
         return False
     tasks = (task for task in observation.tasks if task.is_live or is_stopping(task, observation))
     return all(task.spec_version == service.spec_version and is_checked(service, task) for task in tasks)
@@ -164,7 +164,7 @@ def _has_passed_its_checks(service: Service, observation: Observation, goal: Goa
 def _verify(
     progress: ServiceProgress, goal: Goal, observation: Observation, facts: Assessment, timers: Timers, now: float
 ) -> Verdict:
-    """Evaluate a service that has all its tasks: they must outlast their watch, and for `up` the service must serve."""
+    """Evaluate a service that has all its tasks: they must outlast their watch, and for a release it must serve."""
     service = observation.service
     assert service is not None
     running = [task for task in observation.tasks if is_ready(task)]
@@ -198,7 +198,7 @@ def _verify(
 
 
 def _watched_tasks(running: Sequence[Task], watch: Watch, facts: Assessment) -> list[Task]:
-    """`up` watches every new task. Other commands watch those of a server, unless its port is known to be a problem."""
+    """A release watches every new task, and other commands those of a server whose port is not a known problem."""
     awaits_listeners = watch.was_listening and facts.port_problem is None
     if not (watch.is_thorough or awaits_listeners):
         return []
@@ -213,7 +213,7 @@ def _first_unchecked_task(service: Service, watched: Sequence[Task], watch: Watc
 
 
 def _needs_monitor_period(service: Service, observation: Observation, goal: Goal) -> bool:
-    """`up` watches each task instead, and the managers have already monitored an update that has completed."""
+    """A release watches each task instead, and the managers have already monitored an update that has completed."""
     is_updated = update_since_request(service, goal) in _COMPLETED_UPDATES
     return not goal.watch.is_thorough and not is_updated and observation.desired != 0
 

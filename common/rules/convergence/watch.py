@@ -37,8 +37,9 @@ _DEFAULT_MONITOR_SECONDS: Final = UpdateConfig().monitor_seconds
 class Watch(Struct, frozen=True):
     """A command's patience with one service.
 
-    `up` is `is_thorough`: it succeeds only if the service serves, and waits as long as the evidence requires. Other
-    commands wait for the monitor period, as Docker's do, and warn of what is still wrong. If the service
+    A release `is_thorough`: it succeeds only if the service serves, and waits as long as the evidence requires. Unless
+    it `awaits_monitor`, a passed check ends the wait before the managers have ended the update. Commands for a single
+    service wait for the monitor period, as Docker's do, and warn of what is still wrong. If the service
     `was_listening` before the request, every command waits for its new tasks to listen. If it `was_worker`, none does.
 
     `exempt_ids` are tasks that need no watching. At the monotonic time `ends_at`, only the monitor period still counts.
@@ -46,11 +47,16 @@ class Watch(Struct, frozen=True):
     """
 
     is_thorough: bool = False
+    awaits_monitor: bool = False
     was_listening: bool = False
     was_worker: bool = False
     exempt_ids: frozenset[str] = frozenset()
     ends_at: float = math.inf
     min_seconds: float = 0.0
+
+    @property
+    def may_skip_monitor(self) -> bool:
+        return self.is_thorough and not self.awaits_monitor
 
 
 def watched_until(service: Service, task: Task, watch: Watch, *, now: float = -math.inf) -> float:
@@ -64,7 +70,7 @@ def watched_until(service: Service, task: Task, watch: Watch, *, now: float = -m
 def _passed_at(service: Service, task: Task, watch: Watch, now: float) -> float:
     started_at, monitor_seconds = task.status.running_at or task.status.timestamp, _monitor_seconds(service)
     if is_checked(service, task):
-        is_default = watch.is_thorough and monitor_seconds == _DEFAULT_MONITOR_SECONDS
+        is_default = watch.may_skip_monitor and monitor_seconds == _DEFAULT_MONITOR_SECONDS
         return started_at + (CHECKED_SECONDS if is_default else monitor_seconds)
     monitored_until = started_at + monitor_seconds
     if now >= watch.ends_at or not (watch.is_thorough or watch.was_listening):

@@ -41,7 +41,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.watch import Commit
 from pyswarm.proto.codec.messages import check_understood, from_message, to_message
 from pyswarm.proto.errors import InvalidArgument, NotLeader, PermissionDenied, SwarmError, Unavailable
-from pyswarm.proto.model.objects import AsSent, Service
+from pyswarm.proto.model.objects import STACK_LABEL, AsSent, Service
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
@@ -59,9 +59,9 @@ class WriteMethods(StoreServicer):
         rights = caller_rights()
         create = service_create_decision(request, self._entropy.new_id, self._clock, rights, self._features)
         create = await self._with_folder_search(create, request.spec)
-        async with self._serialized_if(
-            depends_on_others=spec_depends_on_others(request.spec), labels=request.spec.labels
-        ):
+        writes_history = self._store.view.stack(request.spec.labels.get(STACK_LABEL, "")) is not None
+        depends_on_others = writes_history or spec_depends_on_others(request.spec)
+        async with self._serialized_if(depends_on_others=depends_on_others, labels=request.spec.labels):
             with rights.masking_errors():
                 version, plan = await self._writer.update(create)
         created = plan.written(Service, version)
@@ -74,7 +74,9 @@ class WriteMethods(StoreServicer):
         update = await self._with_folder_search(update, request.spec)
         if request.rollback:
             await self._prepare_rollback(request.id, update)
-        async with self._serialized_if(depends_on_others=update_depends_on_others(request), labels=request.spec.labels):
+        stack = self._store.view.stack(request.spec.labels.get(STACK_LABEL, ""))
+        depends_on_others = (stack is not None and stack.is_releasing) or update_depends_on_others(request)
+        async with self._serialized_if(depends_on_others=depends_on_others, labels=request.spec.labels):
             with rights.masking_errors():
                 version, plan = await self._writer.update(update)
         # If nothing changed, return the service as currently stored.
@@ -92,7 +94,9 @@ class WriteMethods(StoreServicer):
                 await feature.before_rollback(snapshot, one_service(snapshot, name, rights.can_see))
 
     async def RemoveService(self, request: pb.RemoveServiceRequest, context: Any) -> pb.RemoveServiceResponse:
-        await self._writer.update(service_remove_decision(request, caller_rights()))
+        rights = caller_rights()
+        async with self._serialized_if(depends_on_others=self._belongs_to_released_stack(request.id, rights)):
+            await self._writer.update(service_remove_decision(request, self._clock, rights))
         return pb.RemoveServiceResponse()
 
     async def Write(
@@ -112,6 +116,14 @@ class WriteMethods(StoreServicer):
                     yield response
                 if failure is not None:
                     raise failure
+
+    def _belongs_to_released_stack(self, name: str, rights: Rights) -> bool:
+        """Writes that add to one stack's history would conflict, so they take turns."""
+        snapshot = self._store.view
+        try:
+            return snapshot.stack(one_service(snapshot, name, rights.can_see).stack) is not None
+        except SwarmError:
+            return False  # the write reports it
 
     async def _with_folder_search(self, decide: Decide, spec: types_pb2.ServiceSpec) -> Decide:
         answers = await search_folders(self._survey, self._store.view, [spec])
@@ -208,6 +220,8 @@ def _decision(
             return service_create_decision(write.create_service, new_id, clock, rights, hooks)
         if write.HasField("update_service"):
             return service_update_decision(write.update_service, clock, rights, hooks, history)
+        if write.HasField("remove_service"):
+            return service_remove_decision(write.remove_service, clock, rights)
         return _DECISIONS[write.WhichOneof("what") or ""](write, new_id, rights)
     except SwarmError as error:
         return _failing_decision(error)
@@ -231,6 +245,7 @@ def service_create_decision(
     def decide(snapshot: Snapshot) -> Plan:
         check_request(rights, snapshot, (spec,))
         plan = services.create_service(snapshot, spec, new_id=new_id, hooks=hooks, as_sent=as_sent)
+        plan = with_hand_changes(snapshot, plan, user=caller_name(), now=clock.now())
         return with_service_logins(snapshot, plan, (), logins, now=clock.now()) if logins else plan
 
     return decide
@@ -286,8 +301,12 @@ def _request_as_sent(request: pb.CreateServiceRequest | pb.UpdateServiceRequest,
     return storable_as_sent(rights, from_message(request.as_sent, AsSent)) if request.HasField("as_sent") else None
 
 
-def service_remove_decision(request: pb.RemoveServiceRequest, rights: Rights) -> Decide:
-    return lambda snapshot: services.remove_service(snapshot, one_service(snapshot, request.id, rights.can_see).id)
+def service_remove_decision(request: pb.RemoveServiceRequest, clock: Clock, rights: Rights) -> Decide:
+    def decide(snapshot: Snapshot) -> Plan:
+        plan = services.remove_service(snapshot, one_service(snapshot, request.id, rights.can_see).id)
+        return with_hand_changes(snapshot, plan, user=caller_name(), now=clock.now())
+
+    return decide
 
 
 def _unknown_write(_write: pb.ClusterWrite, _new_id: NewId, _rights: Rights) -> Decide:
@@ -297,7 +316,6 @@ def _unknown_write(_write: pb.ClusterWrite, _new_id: NewId, _rights: Rights) -> 
 
 
 _DECISIONS: dict[str, Callable[[pb.ClusterWrite, NewId, Rights], Decide]] = {
-    "remove_service": lambda write, _, rights: service_remove_decision(write.remove_service, rights),
     "create_secret": lambda write, new_id, rights: payloads.create_decision(
         payloads.secret_spec(write.create_secret.spec, write.create_secret.data), new_id, rights
     ),

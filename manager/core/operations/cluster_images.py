@@ -31,7 +31,7 @@ from pyswarm.proto.errors import FailedPrecondition, InvalidReference, NotFound
 from pyswarm.proto.model.objects import ClusterImage, Node, Revision, Service
 from pyswarm.proto.model.releases import Release
 from pyswarm.proto.model.resources import oci_architecture
-from pyswarm.proto.model.spec import images_of
+from pyswarm.proto.model.spec import ServiceSpec, images_of
 from pyswarm.proto.model.states import Availability
 
 IMAGE_REPLICAS: Final = 3
@@ -124,6 +124,18 @@ def lost_rollback_images(snapshot: Snapshot) -> set[str]:
     used = _images_in_use(snapshot, with_rollbacks=False) if unheld else {}
     pins = {text.partition("@")[2] for text in used}
     return {image.id for image in unheld if image.digest not in pins}
+
+
+def lost_images(snapshot: Snapshot, specs: Iterable[ServiceSpec]) -> tuple[str, ...]:
+    """Return the names of these services' images that only the cluster had, and that no node stores any more."""
+    images = {image for spec in specs for image in images_of(without_seeds(spec.task_template))}
+    lost = set()
+    for image in images:
+        if "@" in image and is_cluster_only(snapshot, image):
+            records = snapshot.found_by(ClusterImage, "digest", parse_reference(image).digest)
+            if not any(snapshot.node(holder) for record in records for holder in record.holders):
+                lost.add(without_digest(image))
+    return tuple(sorted(lost))
 
 
 def push_image(

@@ -10,7 +10,6 @@ from msgspec.structs import replace
 from pyswarm.common.rules.convergence.deadline import Clocks, evaluate_together
 from pyswarm.common.rules.convergence.model import Convergence, Goal, Observation, ServiceProgress, Timers
 from pyswarm.common.rules.convergence.service_state import ServiceState, repair_round, state_of
-from pyswarm.common.rules.convergence.verdict import goal_before_request
 from pyswarm.common.rules.convergence.watch import Watch
 from pyswarm.common.rules.node_names import node_references
 from pyswarm.common.rules.tasks.task_ends import has_ended_by
@@ -19,7 +18,7 @@ from pyswarm.manager.core.health.counts import service_counts
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import DOCKER_RUNTIME, Service, Task
-from pyswarm.proto.model.releases import Phase, ReleaseFailure, ReleasePolicy, Rollout, ServiceCheck, SlotExits
+from pyswarm.proto.model.releases import Phase, ReleaseFailure, Rollout, ServiceCheck, SlotExits
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.model.states import TaskState, UpdateState
 
@@ -83,13 +82,12 @@ def states_of(snapshot: Snapshot, stack: str, now: float) -> dict[str, ServiceSt
 
 
 def check_of(snapshot: Snapshot, service_id: str, name: str, state: ServiceState | None, now: float) -> ServiceCheck:
-    """Return the check of a service that is about to be written. With its `state`, the check is a thorough one."""
+    """Return the check of a service that is about to be written. It has no `state` if it is new."""
     service = snapshot.service(service_id)
-    if service is None:
+    if service is None or state is None:
         return ServiceCheck(service_id, name, since=now)
 
-    tasks = snapshot.tasks_of_service(service_id)
-    goal = goal_before_request(service, tasks) if state is None else state.goal
+    tasks, goal = snapshot.tasks_of_service(service_id), state.goal
     exits = (SlotExits(slot, version, count) for (slot, version), count in goal.previous_exits.items() if count)
     return ServiceCheck(
         service_id,
@@ -175,7 +173,8 @@ def _goal_of(
 ) -> Goal:
     earlier = [task for task in observation.tasks if task.created_at <= check.since]
     watch = Watch(
-        is_thorough=rollout.options.policy != ReleasePolicy.PAUSE,
+        is_thorough=True,
+        awaits_monitor=check.awaits_monitor,
         was_listening=check.was_listening,
         was_worker=check.was_worker,
         exempt_ids=frozenset(task.id for task in earlier if 0 < _started_at(task) <= check.exempt_until),

@@ -5,25 +5,34 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from pyswarm.common.rules.releases import CREATED, REMOVED
 from pyswarm.common.specs.differences import changed_fields
 from pyswarm.common.specs.storage.image_mounts import service_without_seeds, with_converted_copies
 from pyswarm.manager.core.operations.renewals import with_counters_of
 from pyswarm.manager.core.references.proxy_network import as_requested
 from pyswarm.manager.core.releases.deployed_specs import comparable_spec, deployed_spec
-from pyswarm.manager.store.changes import Change, Plan, Update
+from pyswarm.manager.core.releases.history import with_status
+from pyswarm.manager.store.changes import Change, Create, Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import HandChange, Service
-from pyswarm.proto.model.releases import ChangedService, Release, release_id
+from pyswarm.proto.model.releases import ChangedService, Release, Stack, release_id
 from pyswarm.proto.model.spec import ServiceSpec, mounts_of
 
 HAND_CHANGES_MAX: Final = 50
 """For one service. The oldest are forgotten."""
 
+HISTORY_ENTRIES_MAX: Final = 20
+"""For one release. The oldest are forgotten."""
+
 _PAYLOAD_FIELDS: Final = ("secrets ", "configs ")
 
 
 def with_hand_changes(snapshot: Snapshot, plan: Plan, *, user: str, now: float) -> Plan:
-    """Note the changed fields in each service that the plan updates, if its stack has releases."""
+    """Note the changed fields in each service that the plan updates, if its stack has releases.
+
+    The stack's history gets what a service cannot keep: its creation, its removal, and changes in the middle of a
+    release, whose stages, undo and failure actions overwrite them unasked.
+    """
 
     def noted(change: Change) -> Change:
         if not isinstance(change, Update) or not isinstance(service := change.object, Service):
@@ -37,7 +46,16 @@ def with_hand_changes(snapshot: Snapshot, plan: Plan, *, user: str, now: float) 
         hand_changes = (*earlier, *(HandChange(field, user, now) for field in fields))
         return Update(replace(service, hand_changes=hand_changes[-HAND_CHANGES_MAX:]))
 
-    return replace(plan, changes=tuple(map(noted, plan.changes)))
+    stacks: dict[str, Stack] = {}
+    for service, fields in _changes_for_history(snapshot, plan.changes):
+        stack = stacks.get(service.stack) or snapshot.stack(service.stack)
+        if stack is not None and stack.history:
+            entry = ChangedService(service.spec.name, tuple(HandChange(field, user, now) for field in fields))
+            newest = stack.history[-1]
+            entries = (*newest.changed_by_hand, entry)[-HISTORY_ENTRIES_MAX:]
+            stacks[stack.id] = with_status(stack, newest.number, changed_by_hand=entries)
+
+    return replace(plan, changes=(*map(noted, plan.changes), *map(Update, stacks.values())))
 
 
 def hand_changes_of(snapshot: Snapshot, service: Service) -> tuple[HandChange, ...]:
@@ -82,3 +100,18 @@ def fields_changed(old: ServiceSpec, new: ServiceSpec) -> list[str]:
         return []
     old = with_converted_copies(with_counters_of(old, new), mounts_of(new.task_template))
     return changed_fields(*(service_without_seeds(as_requested(spec)) for spec in (old, new)))
+
+
+def _changes_for_history(snapshot: Snapshot, changes: Sequence[Change]) -> Iterator[tuple[Service, Sequence[str]]]:
+    """The jobs of `compose run` come and go, and belong to no release."""
+    for change in changes:
+        match change:
+            case Create(object=Service() as new) if new.spec.task_template.one_off is None:
+                yield new, (CREATED,)
+            case Delete(kind="service") if (old := snapshot.service(change.id)) is not None:
+                if old.spec.task_template.one_off is None:
+                    yield old, (REMOVED,)
+            case Update(object=Service() as new) if (old := snapshot.service(new.id)) is not None:
+                stack = snapshot.stack(new.stack)
+                if stack is not None and stack.is_releasing and (fields := fields_changed(old.spec, new.spec)):
+                    yield new, fields[:HAND_CHANGES_MAX]

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from pyswarm.common.specs.start_dependencies import awaited_steps
+from pyswarm.manager.core.operations.cluster_images import lost_images
 from pyswarm.manager.core.operations.secret_rotation import base_name
 from pyswarm.manager.core.operations.secrets import kind_of_payload
 from pyswarm.manager.core.operations.stack_payloads import (
@@ -30,6 +31,7 @@ from pyswarm.proto.model.releases import (
     Release,
     Rollout,
 )
+from pyswarm.proto.model.spec import ServiceSpec
 
 
 def draft_rollback(context: Context, name: str, number: int = 0) -> Draft:
@@ -69,7 +71,7 @@ def draft_rollback(context: Context, name: str, number: int = 0) -> Draft:
         plan=plan,
         changes=changes,
         requested=edit.services,
-        warnings=_rotation_warnings(snapshot, replaced),
+        warnings=[*_rotation_warnings(snapshot, replaced), *_image_warnings(snapshot, edit.services)],
     )
 
 
@@ -81,4 +83,11 @@ def _rotation_warnings(snapshot: Snapshot, replaced: Sequence[str]) -> list[str]
         "its content from before that"
         for newest, data in earlier_contents(snapshot, replaced)
         if data != first[newest.id].spec.data
+    ]
+
+
+def _image_warnings(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> list[str]:
+    return [
+        f"the cluster has lost that release's image {image}, so its tasks start only on a node that still has it cached"
+        for image in lost_images(snapshot, specs)
     ]

@@ -254,7 +254,11 @@ class _Advance:
         if self._rollout.options.policy == ReleasePolicy.UNDO and name not in self._rollout.working:
             failure = self._with_stale_files_advice(without_advice)  # the previous version did not work either
         was_broken = not is_changed and name not in self._rollout.working
-        return self._fail(failure, has_worked=was_broken and not self._stages_left)
+
+        requests, restarts = transitions.restore_first_merges(self._snapshot, self._release, self._answers)
+        if unanswered := self._unanswered(requests):
+            return Step(requests=unanswered)
+        return self._fail(failure, restarts, has_worked=was_broken and not self._stages_left)
 
     def _await_conversions(self, failure: ReleaseFailure, judgement: Judgement) -> Step | None:
         """Put off an undo that would kill another service while it converts its data. None if there is no such one."""

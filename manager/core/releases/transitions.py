@@ -8,6 +8,7 @@ from collections.abc import Collection, Sequence
 from msgspec.structs import replace
 
 from pyswarm.common.rules.convergence.service_state import ServiceState
+from pyswarm.common.rules.releases import describe_hand_changes
 from pyswarm.common.specs.start_dependencies import awaited_steps
 from pyswarm.common.specs.storage.image_mounts import first_merges
 from pyswarm.manager.core.hooks import Hooks
@@ -25,7 +26,13 @@ from pyswarm.manager.core.releases.baseline import (
 )
 from pyswarm.manager.core.releases.checks import check_of, states_of
 from pyswarm.manager.core.releases.deployed_specs import deployed_spec
-from pyswarm.manager.core.releases.folders import FolderRequest, order_requests, undo_requests
+from pyswarm.manager.core.releases.folders import (
+    FolderAnswers,
+    FolderRequest,
+    order_requests,
+    repair_folders,
+    undo_requests,
+)
 from pyswarm.manager.core.releases.hand_changes import overwritten_changes
 from pyswarm.manager.core.releases.history import status_of, with_replaced_payloads, with_status
 from pyswarm.manager.core.releases.stages import stages_of
@@ -199,9 +206,8 @@ def apply_stage(
         rollout.number,
         phase=Phase.VERIFYING.value if is_last else Phase.APPLYING.value,
         stage=status.stage + 1,
-        reverted=(*status.reverted, *overwritten_changes(snapshot, plan.changes)),
     )
-    return stack, plan, changes
+    return _with_overwritten_changes(snapshot, stack, plan), plan, changes
 
 
 def retry_crash_loops(context: Context, stack: Stack, looping: Sequence[ServiceCheck]) -> tuple[Stack, list[Change]]:
@@ -264,8 +270,8 @@ def begin_undo(
     waiting = None if stack.waiting is None else replace(stack.waiting, undone_payloads=replaced)
     stack = replace(stack, rollout=rollout, waiting=waiting, current=stack.baseline.number)
 
-    reverted = (*status_of(stack, rollout.number).reverted, *overwritten_changes(snapshot, plan.changes))
-    stack = with_status(stack, rollout.number, phase=Phase.UNDOING.value, failure=failure, reverted=reverted)
+    stack = with_status(stack, rollout.number, phase=Phase.UNDOING.value, failure=failure)
+    stack = _with_overwritten_changes(snapshot, stack, plan)
     return with_replaced_payloads(stack, replaced), [*plan.changes, *stops]
 
 
@@ -282,6 +288,23 @@ def restart_for_files(context: Context, stack: Stack, services: Sequence[Service
     checks = tuple(_thorough_check(context, stack.id, service.spec.name) for service in services)
     rollout = replace(_rollout(stack), checks=checks, has_final_checks=True)
     return replace(stack, rollout=rollout), _restarts(context.snapshot, services)
+
+
+def restore_first_merges(
+    snapshot: Snapshot, release: Release, answers: FolderAnswers
+) -> tuple[list[FolderRequest], list[Change]]:
+    """Complete the managers' rollbacks of a release that is not undone: take back the files that only it has brought.
+
+    Return the requests to the nodes, and the restarts to write once all are answered.
+    """
+    services = [service for service in snapshot.services_of_stack(release.stack) if not service.spec.mode.is_job]
+    rolled_back = [service for service in services if is_rolled_back(service)]
+    names = {service.spec.name for service in rolled_back}
+    folders = first_merges(old=[s.spec for s in services], new=[s for s in release.services if s.name in names])
+    if not folders:
+        return [], []
+    requests, stale = repair_folders(snapshot, rolled_back, folders, answers)
+    return requests, _restarts(snapshot, stale)
 
 
 def finish(context: Context, stack: Stack, phase: Phase, **fields: object) -> Stack:
@@ -319,6 +342,16 @@ def _unverified_checks(snapshot: Snapshot, baseline: Baseline) -> list[ServiceCh
     """Return the checks of the services that are still as a superseded rollback has left them."""
     written = {former.name for former in baseline.services}
     return [c for c in baseline.unverified if c.name not in written and snapshot.service(c.service_id) is not None]
+
+
+def _with_overwritten_changes(snapshot: Snapshot, stack: Stack, plan: Plan) -> Stack:
+    """Nobody has agreed to lose those that were made after the submission, so they are also warnings."""
+    status = status_of(stack, _rollout(stack).number)
+    overwritten = tuple(overwritten_changes(snapshot, plan.changes))
+    unasked = (replace(s, changes=tuple(c for c in s.changes if c.at > status.submitted_at)) for s in overwritten)
+    warnings = (f"a change by hand was overwritten: {line}" for line in describe_hand_changes(unasked))
+    reverted = (*status.reverted, *overwritten)
+    return with_status(stack, status.number, reverted=reverted, warnings=(*status.warnings, *warnings))
 
 
 def _rollout(stack: Stack) -> Rollout:
@@ -360,14 +393,20 @@ def _checks_of_stage(
     """Return the checks of the stages so far."""
     snapshot, policy = context.snapshot, rollout.options.policy
     written = [change for change in changes if change.kind == "service" and change.action != "removed"]
-    if policy == ReleasePolicy.PAUSE:
-        return tuple(check_of(snapshot, change.id, change.name, None, context.now) for change in written)
-
     steps, states = awaited_steps(release.services), context.states(release.stack)
+    if policy == ReleasePolicy.PAUSE:
+        # No undo follows, so the verdict must cover the time in which a service's own failure action applies.
+        plain = (check_of(snapshot, each.id, each.name, states.get(each.name), context.now) for each in written)
+        return tuple(replace(check, must_complete=check.name in steps, awaits_monitor=True) for check in plain)
+
     if policy == ReleasePolicy.FOREGROUND:
         if is_last:
             return ()
         written = [change for change in written if change.name in steps]
+
+    # The managers' rollback of a service leaves the files of a first merge, which only a release takes back.
+    deployed = {service.spec.name: service.spec for service in snapshot.services_of_stack(release.stack)}
+    merging = {s.name for s in release.services if s.name in deployed and first_merges(old=[deployed[s.name]], new=[s])}
 
     checks = list(rollout.checks)
     for change in written:
@@ -376,7 +415,8 @@ def _checks_of_stage(
             continue
         is_looping = state is not None and state.health.state == HealthState.CRASH_LOOP and not change.has_new_tasks
         check = check_of(snapshot, change.id, change.name, state, context.now)
-        checks.append(replace(check, must_complete=change.name in steps, is_looping=is_looping))
+        check = replace(check, must_complete=change.name in steps, awaits_monitor=change.name in merging)
+        checks.append(replace(check, is_looping=is_looping))
     return tuple(checks)
 
 

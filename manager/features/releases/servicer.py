@@ -6,11 +6,14 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, Unpack
 
+from msgspec.structs import replace
+
 from pyswarm.common.rules.convergence.model import ServiceProgress
 from pyswarm.manager.api.access.checks import authorize, check_may_force_undo
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.caller import caller_name, caller_rights, if_visible, in_callers_thread
 from pyswarm.manager.api.servicer import StoreAccess, StoreServicer
+from pyswarm.manager.core.operations.cluster_images import lost_images
 from pyswarm.manager.core.releases.comparison import compare
 from pyswarm.manager.core.releases.hand_changes import changed_services
 from pyswarm.manager.core.releases.history import require_release, require_stack, rollback_target, status_of
@@ -115,12 +118,16 @@ def _check_may_undo(snapshot: Snapshot, stack: Stack) -> None:
 def _history(snapshot: Snapshot, name: str) -> pb.StackHistory:
     stack, rights = require_stack(if_visible(snapshot, name), name), caller_rights()
     return pb.StackHistory(
-        releases=[_status_message(status, rights) for status in stack.history],
+        releases=[_status_message(_with_lost_images(snapshot, name, status), rights) for status in stack.history],
         current=stack.current,
         rollback_target=rollback_target(snapshot, stack),
         changed_services=[to_message(each, pb.ChangedService) for each in changed_services(snapshot, name)],
         lock=None if stack.lock is None else to_message(stack.lock, pb.StackLock),
     )
+
+
+def _with_lost_images(snapshot: Snapshot, stack: str, status: ReleaseStatus) -> ReleaseStatus:
+    return replace(status, lost_images=lost_images(snapshot, require_release(snapshot, stack, status.number).services))
 
 
 def _status_message(status: ReleaseStatus, rights: Rights) -> pb.ReleaseStatus:

@@ -15,7 +15,7 @@ from pyswarm.proto.model.objects import STACK_LABEL
 
 SHOP = """services:
   web: {{image: "r/web:{version}", deploy: {{replicas: {replicas}, update_config: {{monitor: 0s, parallelism: 0}}}}}}
-  db: {{image: "r/db:1"}}
+  db: {{image: "r/db:1", deploy: {{update_config: {{monitor: 0s}}}}}}
 """
 
 

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from pyswarm.common.specs.content_policy import ContentPolicy
 from pyswarm.manager.core.operations.stacks import DeployOptions
 from pyswarm.manager.core.releases.checks import Stopwatches
+from pyswarm.manager.core.releases.folders import FolderAnswer, FolderRequest
 from pyswarm.manager.core.releases.hand_changes import with_hand_changes
 from pyswarm.manager.core.releases.rollout import advance
 from pyswarm.proto.model.objects import STACK_LABEL
@@ -58,6 +59,9 @@ class ReleaseWorld(World):
     def __init__(self) -> None:
         super().__init__()
         self._stopwatches: Stopwatches = {}
+        self._answers: dict[FolderRequest, FolderAnswer] = {}
+        self.folder_answer = FolderAnswer()
+        self.folder_requests: list[FolderRequest] = []
 
     @property
     def stack(self) -> Stack:
@@ -121,13 +125,15 @@ class ReleaseWorld(World):
                 self.snapshot,
                 self.stack,
                 stopwatches=self._stopwatches,
-                answers={},
+                answers=self._answers,
                 now=self.clock.now(),
                 new_id=self.new_id,
                 hooks=FEATURES,
                 authorize=lambda *_: None,
             )
-            assert not step.requests
+            self.folder_requests += step.requests
+            answers = dict.fromkeys(step.requests, self.folder_answer)
+            self._answers = {} if step.plan.changes else self._answers | answers
             self._stopwatches = step.stopwatches
             self.apply(step.plan.changes)
 

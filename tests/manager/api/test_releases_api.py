@@ -1,5 +1,7 @@
 """Who may read, lock and change a stack's releases, and which clients are refused."""
 
+import asyncio
+
 import pytest
 from lib.managers.access_api import OPERATOR, SHOP_OPERATOR, AccessApi, in_stack, stack_request
 from lib.managers.features import released_stack
@@ -7,13 +9,17 @@ from lib.worlds.release_world import with_container
 from msgspec.structs import replace
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY
+from pyswarm.common.rules.releases import describe_hand_changes
 from pyswarm.manager.core.operations.cluster_images import is_cluster_only
+from pyswarm.manager.core.releases.hand_changes import HISTORY_ENTRIES_MAX
 from pyswarm.manager.features.releases.progress_board import ProgressBoard
 from pyswarm.manager.features.releases.servicer import ReleasesServicer
 from pyswarm.manager.store.batch import EntryTooLarge
 from pyswarm.manager.store.changes import Create, Update
+from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, PermissionDenied
 from pyswarm.proto.model.objects import ClusterImage, UpdateStatus
+from pyswarm.proto.model.releases import ReleaseStatus
 from pyswarm.proto.model.spec import Mount, ReplicatedMode, ServiceMode, ServiceSpec
 from pyswarm.proto.model.states import MountType, UpdateState
 from pyswarm.proto.v1 import control_pb2, types_pb2
@@ -186,3 +192,39 @@ async def test_the_plan_counts_the_undo_log_in_the_size_of_the_write(method: str
     await api.deploy("shop", *services(1))
     with pytest.raises(EntryTooLarge):
         await getattr(api.control, method)(stack_request("shop", *services(2)), None)
+
+
+async def history_of(api: AccessApi) -> list[ReleaseStatus]:
+    history = await releases_of(api).ListReleases(pb.ListReleasesRequest(stack="shop"), None)
+    return [from_message(status, ReleaseStatus) for status in history.releases]
+
+
+async def test_the_history_says_who_has_created_or_removed_a_service(api: AccessApi) -> None:
+    api.act_as(SHOP_OPERATOR)
+    await api.create(in_stack("shop_debug"))
+    await api.write(control_pb2.ClusterWrite(remove_service=control_pb2.RemoveServiceRequest(id="shop_debug")))
+    await api.remove("shop_web")
+
+    lines = [line.partition(" at ")[0] for line in describe_hand_changes((await history_of(api))[-1].changed_by_hand)]
+    user = SHOP_OPERATOR.name
+    assert lines == [f"shop_debug: {user} created it", f"shop_debug: {user} removed it", f"shop_web: {user} removed it"]
+
+
+async def test_many_services_are_created_and_removed_at_once_and_the_history_stays_bounded(api: AccessApi) -> None:
+    names = [f"shop_{number}" for number in range(HISTORY_ENTRIES_MAX)]
+    await asyncio.gather(*(api.create(in_stack(name)) for name in names))
+    await asyncio.gather(*map(api.remove, names))
+    assert sorted(each.name for each in (await history_of(api))[-1].changed_by_hand) == sorted(names)
+
+
+async def test_the_history_and_a_rollback_name_an_image_that_no_node_stores_any_more(api: AccessApi) -> None:
+    image = ClusterImage(f"shop_web:latest@{DIGEST}", name="shop_web:latest", digest=DIGEST, holders=("n1",))
+    await api.writer.write([Create(image)])
+    await api.deploy("shop", web(image.id))
+    await api.deploy("shop", web())
+    assert not any(status.lost_images for status in await history_of(api))
+
+    await api.writer.write([Update(replace(api.store.view.find(ClusterImage, image.id), holders=()))])
+    assert [status.lost_images for status in await history_of(api)] == [(), (), ("shop_web:latest",), ()]
+    plan = await api.control.PlanRollbackStack(control_pb2.RollbackStackRequest(name="shop", release=3), None)
+    assert any("has lost that release's image shop_web:latest" in warning for warning in plan.warnings)

@@ -441,3 +441,16 @@ def test_a_rollback_does_not_choose_a_release_of_which_only_some_stages_were_app
     assert world.roll_back().action == "rollback to 1"
     with pytest.raises(FailedPrecondition, match="nothing to roll back to"):
         world.roll_back()
+
+
+def test_a_later_stage_warns_of_the_change_by_hand_that_it_overwrites(world):
+    start_migration(world, 2)
+    world.change_by_hand(with_container(world.service("shop_web").spec, env=("POOL=50",)))
+    assert "a change by hand was overwritten: shop_web: alice changed env POOL" in world.finish().warnings[0]
+
+
+def test_the_history_keeps_a_change_by_hand_that_a_failure_action_has_taken_back(world):
+    world.submit(project(db=1, migrate=1, web="bad"))
+    world.change_by_hand(with_container(world.service("shop_web").spec, env=("POOL=50",)))
+    (changed,) = world.finish().changed_by_hand
+    assert (env_of(world), changed.name, changed.changes[0].field) == ((), "shop_web", "env POOL")
