@@ -15,6 +15,8 @@ REPORTS_VARIABLE = "SOAK_REPORTS"
 """Names the directory of the reports. Each is called after the pid that the process has on its host."""
 LAST_SAMPLE_MARK = "last"
 """With this file in that directory, a report also says how much a full garbage collection frees."""
+_OWNER_FIELDS = {"release": "stack", "image": "name"}
+"""These kinds are bounded for each stack or image name, whatever their total."""
 
 
 def _on_signal(*_: object) -> None:
@@ -70,6 +72,10 @@ def _report() -> dict[str, object]:
         encode = sys.modules["msgspec"].msgpack.encode
         sizes = {kind.name: [len(encode(each)) for each in store.view.all(kind.record)] for kind in module.KINDS}
         report["store"] = {kind: {"objects": len(each), "bytes": sum(each)} for kind, each in sizes.items()}
+        for kind in module.KINDS:
+            if field := _OWNER_FIELDS.get(kind.name):
+                owners = [getattr(each, field) for each in store.view.all(kind.record)]
+                report["store"][kind.name][f"most of one {field}"] = max(map(owners.count, owners), default=0)
         report["history_events"] = store._history._events
     return report
 

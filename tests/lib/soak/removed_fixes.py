@@ -19,6 +19,8 @@ REMOVED_FIXES = {
             " for other in items):",
         ),
     ),
+    # A stack keeps all its releases, and so their images.
+    "endless-history": (("manager/core/releases/history.py", "RELEASES_KEPT: Final = 10", "RELEASES_KEPT = 10_000"),),
     # The images of removed stacks stay in the cluster.
     "orphaned-images": (("manager/core/operations/cluster_images.py", "30 * 86400.0", "3000 * 86400.0"),),
 }

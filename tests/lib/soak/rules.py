@@ -22,6 +22,8 @@ _RULES: tuple[tuple[str, str, Rule], ...] = (
     ("*", "Python blocks", Rule(noise=2000, short_noise=10_000, per_history_event=50)),
     ("*", "threads", Rule(noise=1, short_noise=2)),
     ("disk", "percent used", Rule(bound=90, reason="images are removed above 85%")),
+    ("store/release", "most of one stack", Rule(bound=12, reason="ten, the current one and the rollback target")),
+    ("store/image", "most of one name", Rule(bound=12, reason="one for each release")),
     *_records("store/location", 1000, "the host paths of removed services"),
     *_records("store/owner", 7500, "the owners of unused volumes"),
     *_records("store/removed_user", 1000, "removed users"),
