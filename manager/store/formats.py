@@ -35,6 +35,7 @@ SINCE: Final[Mapping[str, int]] = {
     "Node.inventory": 8,
     "Service.deferred_defaults": 8,
     "Service.keeps": 8,
+    "EarlierAttempts.fallback_files_task_id": 8,
     "EarlierAttempts.has_served": 8,
     "TaskStatus.has_served": 8,
     "Task.files_fate": 8,

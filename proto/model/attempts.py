@@ -73,6 +73,8 @@ class EarlierAttempts(Struct, frozen=True, omit_defaults=True, gc=False):
     files_task_id: str = ""
     files_node_id: str = ""
     """For a persistent replica: the task with whose containers' files it continues, and that task's node."""
+    fallback_files_task_id: str = ""
+    """For a persistent replica: the task with whose files it continues if its update is rolled back or undone."""
     has_served: bool = False
     """Whether an earlier task, of any version, has passed a check or listened."""
 

@@ -3,7 +3,7 @@
 History is for people: the reaper deletes it at any time, so no decision reads it. A dead task is history unless it is
 its slot's newest, or the result of a job. While the newest has not reached a node it can still be cancelled and
 deleted, so until then the last task that has reached one is not history either. Nor is the task that has a persistent
-replica's files, or task volumes for the newest, because they are deleted with it.
+replica's files, the files that it may go back to, or task volumes for the newest, because they are deleted with it.
 """
 
 from collections import defaultdict
@@ -34,9 +34,17 @@ def history_ids(service: Service, tasks: Collection[Task]) -> set[str]:
             dead.difference_update(task.id for task in (attempts[-1], *placed[-1:]))
             if attempts[-1].keeps_files:
                 dead.difference_update([task.id for task in attempts if has_had_files(task)][-1:])
-            elif attempts[-1].earlier is not None and not has_started(attempts[-1]):
-                dead.discard(attempts[-1].earlier.files_task_id)
+            dead.difference_update(_sources_of_files(attempts))
     return dead
+
+
+def _sources_of_files(attempts: Sequence[Task]) -> list[str]:
+    """Return the tasks whose files the slot's newest task has yet to take over, or may go back to."""
+    newest = attempts[-1]
+    if newest.earlier is None:
+        return []
+    fallbacks = [t.id for t in attempts if t.id == newest.earlier.fallback_files_task_id and not t.files_fate]
+    return fallbacks if has_started(newest) else [*fallbacks, newest.earlier.files_task_id]
 
 
 def attempts_by_slot(service: Service, tasks: Iterable[Task]) -> list[Sequence[Task]]:

@@ -17,6 +17,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Commit, Event
 from pyswarm.proto.model.data_locations import DataLocation
 from pyswarm.proto.model.objects import Cluster, Node, Revision, Scale, Service, Task
+from pyswarm.proto.model.releases import Stack
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, VolumeOperation
 
@@ -69,6 +70,8 @@ class DirtySet:
                 self._mark_services_on((event.old.node_id,), commit.snapshot)
             elif isinstance(subject, DataLocation):
                 self._mark_users(event, commit.snapshot)
+            elif isinstance(subject, Stack) and _has_ended_a_release(event.old, subject):
+                self.services.update(commit.snapshot.ids_by(Service, "stack", subject.id))  # to discard their old files
             elif isinstance(subject, Cluster) and _affects_all_services(event.old, subject):
                 self.services |= commit.snapshot.services_with_tasks()
             if self._waiting_on and isinstance(subject, Task):
@@ -166,6 +169,12 @@ class DirtySet:
 def _affects_all_services(old: object, new: Cluster) -> bool:
     limit = new.spec.task_history_retention_limit
     return isinstance(old, Cluster) and old.spec.task_history_retention_limit != limit
+
+
+def _has_ended_a_release(old: object, new: Stack) -> bool:
+    if not isinstance(old, Stack) or old.rollout is None:
+        return False
+    return new.rollout is None or new.rollout.number != old.rollout.number
 
 
 def _has_data(snapshot: Snapshot, service_id: str) -> bool:

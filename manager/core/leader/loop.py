@@ -94,7 +94,7 @@ class LeaderLoop:
         self._failures = failures
         dirty, jumps = DirtySet(), JumpDetector(self._clock)
         snapshot, commits = self._store.view_and_watch(
-            ("service", "task", "node", "revision", "scale", "volume", "operation", "cluster", "location")
+            ("service", "task", "node", "revision", "scale", "volume", "operation", "cluster", "location", "stack")
         )
         with commits:
             await self._offload(partial(dirty.mark_all, snapshot), tasks=snapshot.count("task"))

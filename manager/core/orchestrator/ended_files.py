@@ -51,6 +51,14 @@ def settles_predecessor(task: Task) -> bool:
     return task.sets_files_aside or bool(task.earlier.files_task_id)
 
 
+def version_before_release(snapshot: Snapshot, service: Service) -> int:
+    """Return the spec version that the undo of an unfinished release would restore, or 0."""
+    stack = snapshot.stack(service.stack)
+    if stack is None or stack.rollout is None or stack.baseline is None:
+        return 0
+    return next((former.spec_version for former in stack.baseline.services if former.name == service.spec.name), 0)
+
+
 def was_deleted_on_request(snapshot: Snapshot, task: Task, revision: Revision) -> bool:
     """Whether the node must be told to discard the files of a deleted task, which it last received as `task`.
 
@@ -86,7 +94,7 @@ def _undecided_with_later_tasks(attempts: Sequence[Task]) -> Iterator[tuple[Task
 
 
 def _fate_after(snapshot: Snapshot, service: Service, task: Task, later: Sequence[Task]) -> FilesFate:
-    """The files outlast an update until it has succeeded, since nobody has asked for its rollback."""
+    """The files outlast an update until it and its release have succeeded, since nobody has asked to go back."""
     started = [other for other in later if has_started(other)]
     if not started:
         return FilesFate.UNDECIDED
@@ -102,4 +110,6 @@ def _fate_after(snapshot: Snapshot, service: Service, task: Task, later: Sequenc
         UpdateState.ROLLBACK_STARTED,
         UpdateState.ROLLBACK_PAUSED,
     )
-    return FilesFate.DISCARD if started[-1].state is TaskState.RUNNING and not may_go_back else FilesFate.UNDECIDED
+    if may_go_back or started[-1].state is not TaskState.RUNNING or version_before_release(snapshot, service):
+        return FilesFate.UNDECIDED
+    return FilesFate.DISCARD

@@ -11,6 +11,7 @@ from pyswarm.common.rules.tasks.served_ports import runs_as_worker
 from pyswarm.common.rules.tasks.servers import has_served
 from pyswarm.common.rules.tasks.slot_history import age_key
 from pyswarm.common.rules.tasks.task_ends import has_exited
+from pyswarm.manager.core.orchestrator.ended_files import version_before_release
 from pyswarm.manager.core.orchestrator.updates.restarts import runs_same_containers
 from pyswarm.manager.core.tasks.attempts import earlier_attempts, version_in_use
 from pyswarm.manager.core.tasks.keeps import names_volumes
@@ -46,6 +47,7 @@ def as_successor(snapshot: Snapshot, service: Service, task: Task, others: Colle
         has_served=any(map(has_served, predecessors)) and can_store(snapshot, "EarlierAttempts.has_served"),
         data_changed_at=_data_changed_at(snapshot, service, predecessors, task),
         follows_worker=keeps.files and _follows_worker(predecessors, task),
+        fallback_files_task_id=_fallback_files_task_id(snapshot, service, predecessors, task) if keeps.files else "",
     )
     find_source = _files_source if task.keeps_files else _task_volumes_source
     if source := find_source(snapshot, service, predecessors, task):
@@ -61,6 +63,15 @@ def _files_source(snapshot: Snapshot, service: Service, predecessors: Sequence[T
         if revision is not None and runs_same_containers(service, snapshot.revision_of(task), revision):
             return task
     return None
+
+
+def _fallback_files_task_id(snapshot: Snapshot, service: Service, predecessors: Sequence[Task], successor: Task) -> str:
+    """Return the last task that has the files of the version to which an undo, or else a rollback, would return."""
+    if not can_store(snapshot, "EarlierAttempts.fallback_files_task_id"):
+        return ""
+    version = version_before_release(snapshot, service) or service.fallback_version
+    holders = [task for task in predecessors if has_had_files(task) and task.spec_version <= version]
+    return holders[-1].id if holders and successor.spec_version > version else ""
 
 
 def _task_volumes_source(

@@ -164,3 +164,19 @@ def test_an_empty_dir_outlives_a_crash_but_not_an_update(developer: Developer) -
 
     developer.ok("service", "update", "--env-add", "VERSION=2", name)
     wait_for_content(developer, "x" * 2, *files)
+
+
+def test_an_undo_returns_to_the_files_of_the_old_container(developer: Developer) -> None:
+    def write(version: str, step: str) -> None:
+        web = {"command": ["sh", "-c", "echo -n $$V >> /rows; exec httpd -f"], "environment": {"V": version}}
+        web |= {"stop_grace_period": "0s", "deploy": {"update_config": {"monitor": "1s"}}}
+        services = {"web": web, "step": {"command": ["sh", "-c", step], "depends_on": ["web"]}}
+        services["last"] = {**web, "depends_on": {"step": {"condition": "service_completed_successfully"}}}
+        services = {key: {"image": BUSYBOX, **service} for key, service in services.items()}
+        developer.write({"compose.yaml": json.dumps({"services": services})})
+
+    write("1", "true")
+    developer.ok("up")
+    write("2", "sleep 3; false")  # the update of `web` has completed by then
+    assert "run their previous version" in developer.fails("up", "-y")
+    wait_for_content(developer, "11", "/rows")
