@@ -110,7 +110,11 @@ class PortChooser:
                 self.next_free = self.next_free if port.host_port else number + 1
                 return number
         if port.host_port:
-            raise AlreadyExists(conflict, remedy="Stop the process or container that uses it, or publish another port.")
+            raise AlreadyExists(
+                conflict,
+                remedy="Publish another port, or stop the process, container or service that uses it. "
+                "`pyswarm ps` and `pyswarm service ls` show their ports.",
+            )
         raise ResourceExhausted("all ports are allocated", remedy="Publish fewer ports on this node.")
 
     def _conflict(self, protocol: str, address: str, number: int) -> str:

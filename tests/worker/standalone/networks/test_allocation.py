@@ -107,7 +107,7 @@ def test_free_ports_are_allocated_round_robin_and_avoid_explicit_ones() -> None:
 def test_a_port_has_one_holder_for_each_address_and_protocol() -> None:
     taken = (("tcp", "127.0.0.1", 80), ("udp", "0.0.0.0", 80))
     assert chosen(PortBinding("tcp", 1, "127.0.0.2", 80), taken=taken) == ["127.0.0.2 80>1"]
-    with pytest.raises(AlreadyExists, match=r"Bind for 0\.0\.0\.0:80 failed: port is already allocated"):
+    with pytest.raises(AlreadyExists, match=r"Bind for 0\.0\.0\.0:80 failed: port is already allocated\n.*service"):
         chosen(PortBinding("tcp", 1, "", 80), taken=taken)
 
 
