@@ -6,7 +6,7 @@ from pyswarm.cli.doctor.facts import Finding, Pool
 from pyswarm.cli.view.volumes.backup_problems import BackupOverview
 from pyswarm.cli.view.volumes.retained_copies import copies_notice
 from pyswarm.common.specs.storage.backup_labels import OFF
-from pyswarm.common.values.system_packages import install_advice
+from pyswarm.common.values.system_packages import DRBD_MODULE_ADVICE, install_advice
 
 
 def copy_findings(overview: BackupOverview, *, now: float) -> Iterator[Finding]:
@@ -49,7 +49,7 @@ def pool_findings(pool: Pool) -> Iterator[Finding]:
     if pool.sync_refusal:
         message = f"this node's volumes with `standby: sync` cannot be used: {pool.sync_refusal}"
         remedy = f"They need drbd-utils ({install_advice('drbd-utils')}), and a kernel's DRBD 8.4 to themselves."
-        yield Finding("pool", "warning", message, remedy)
+        yield Finding("pool", "warning", message, f"{remedy} {DRBD_MODULE_ADVICE}")
     if pool.error:
         yield Finding("pool", "warning", "this node's pool for cluster volumes cannot be used", pool.error)
     elif pool.volumes and not pool.has_btrfs_progs:

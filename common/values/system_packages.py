@@ -5,6 +5,10 @@ A remedy is often read on another machine than the one it is about, so it names 
 
 from typing import Final
 
+DRBD_MODULE_ADVICE: Final = (
+    "Debian's kernel has DRBD. On Ubuntu, run `apt install linux-modules-extra-$(uname -r)` to add it."
+)
+
 _DNF_NAMES: Final = {
     "busybox-static": "busybox",
     "dbus-user-session": "dbus",

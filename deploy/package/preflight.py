@@ -21,10 +21,12 @@ from pyswarm.cli.doctor.machine_findings import (
     selinux_findings,
 )
 from pyswarm.cli.doctor.probe_machine import probe_machine
+from pyswarm.common.values.system_packages import DRBD_MODULE_ADVICE
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.network.node.kernel_probe import MissingSupport, missing_support
 
-_VOLUME_MODULES = {"btrfs": "cluster volumes", "drbd": "synchronous standbys"}
+_VOLUME_MODULES = {"btrfs": ("cluster volumes", ""), "drbd": ("synchronous standbys", DRBD_MODULE_ADVICE)}
+"""What needs each module, and how to get it."""
 
 
 class Trials(NamedTuple):
@@ -54,9 +56,9 @@ def findings_of(machine: Machine, trials: Trials | None) -> Iterator[Finding]:
         yield Finding("root", "note", "not running as root: networks and user namespaces were not tried")
     else:
         yield from _trial_findings(machine, trials)
-    for module, feature in _VOLUME_MODULES.items():
+    for module, (feature, remedy) in _VOLUME_MODULES.items():
         if machine.features.get(module) is False:
-            yield Finding("kernel", "note", f"this node cannot hold {feature}: the kernel has no {module}")
+            yield Finding("kernel", "note", f"this node cannot hold {feature}: the kernel has no {module}", remedy)
     yield from selinux_findings(machine)
 
 

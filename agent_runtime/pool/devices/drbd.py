@@ -17,7 +17,7 @@ from pyswarm.agent_runtime.pool.devices.drbd_state import Connection, Disk, Drbd
 from pyswarm.common.atomic_file import Sync, open_atomic
 from pyswarm.common.node.probes.drbd_support import RESOURCE_PREFIX, foreign_resources
 from pyswarm.common.stored_paths import path_exists
-from pyswarm.common.values.system_packages import install_advice
+from pyswarm.common.values.system_packages import DRBD_MODULE_ADVICE, install_advice
 from pyswarm.proto.errors import FailedPrecondition
 
 _PROC_FILE = Path("/proc/drbd")
@@ -203,7 +203,7 @@ def parse_state(events: str, *, size_bytes: int) -> DrbdState | None:
 
 def _load_module() -> None:
     if not path_exists(_PROC_FILE):
-        _run("modprobe", "drbd", remedy="Install a kernel that has the module drbd, such as Debian's.")
+        _run("modprobe", "drbd", remedy=DRBD_MODULE_ADVICE)
     if not (version := _PROC_FILE.read_text().partition("\n")[0]).startswith("version: 8.4."):
         raise FailedPrecondition(
             f"`standby: sync` needs the kernel's own DRBD 8.4, but this node has {version}",

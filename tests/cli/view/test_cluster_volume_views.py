@@ -76,6 +76,11 @@ def test_doctor_mentions_btrfs_only_when_it_is_needed():
         assert (finding.level, "btrfs-progs" in finding.remedy) == (level, True)
 
 
+def test_doctor_names_the_package_that_has_drbd_on_ubuntu():
+    finding = next(pool_findings(Pool(1, sync_refusal="the running kernel has no DRBD module")))
+    assert "linux-modules-extra" in finding.remedy
+
+
 @pytest.mark.parametrize(("used_bytes", "level"), [(79, "ok"), (80, "warning")])
 def test_doctor_warns_of_the_nodes_own_pool_before_it_is_full(used_bytes: int, level: str):
     (finding,) = pool_findings(Pool(1, usage=PoolUsage(100, used_bytes, 100 - used_bytes)))

@@ -50,6 +50,7 @@ def test_an_old_kernel_with_backports_has_no_findings():
     [
         (with_features(overlay=False), PASSED, "error", "no container can start"),
         (with_features(btrfs=False), PASSED, "note", "cluster volumes"),
+        (with_features(drbd=False), PASSED, "note", "linux-modules-extra"),
         (with_features(egress=True), None, "note", "not running as root"),
         (replace(MACHINE, enforces_selinux=True), PASSED, "note", "SELinux"),
         (replace(MACHINE, controllers=frozenset()), PASSED, "warning", "cgroup"),
