@@ -32,12 +32,16 @@ class Update(Struct, frozen=True, tag="update", gc=False):
     object: Object
 
 
-class Delete(Struct, frozen=True, tag="delete"):
-    """The object must still be at `version`; version 0 deletes it at any version, if it exists."""
+class Delete(Struct, frozen=True, tag="delete", omit_defaults=True):
+    """The object must still be at `version`; version 0 deletes it at any version, if it exists.
+
+    The writer sets `at` once all managers can read it, as it sets `updated_at` in other changes.
+    """
 
     kind: Kind
     id: str
     version: int = 0
+    at: float = 0.0
 
 
 class Expect(Struct, frozen=True, tag="expect"):

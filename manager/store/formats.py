@@ -32,6 +32,7 @@ SINCE: Final[Mapping[str, int]] = {
     "BackupPolicy.is_off": 8,
     "Cluster.takes_inventories": 8,
     "DataLocation.presence": 8,
+    "Delete.at": 8,
     "Node.inventory": 8,
     "Service.deferred_defaults": 8,
     "Service.keeps": 8,

@@ -35,6 +35,7 @@ class Event(Struct, frozen=True, gc=False):
     kind: Kind
     object: Object
     old: Object | None
+    deleted_at: float = 0.0
 
 
 def transition(before: Tables, changes: Sequence[Change], version: int) -> tuple[Tables, tuple[Event, ...]]:
@@ -110,7 +111,7 @@ def _event(before: Tables, change: Change, version: int, previous_task: Task | N
         return None
     if change.version and stored_version != change.version:
         raise Conflict(change.kind, change.id, expected=change.version, found=stored_version)
-    return Event("delete", change.kind, old, old) if old is not None else None
+    return Event("delete", change.kind, old, old, change.at) if old is not None else None
 
 
 def _update(before: Tables, object: Object, version: int) -> Event:

@@ -38,9 +38,9 @@ from pyswarm.manager.store.batch import (
     encoded,
     encoded_parts,
 )
-from pyswarm.manager.store.changes import Change, Create, Plan, Update
+from pyswarm.manager.store.changes import Change, Create, Delete, Plan, Update
 from pyswarm.manager.store.conflict import Conflict, InvalidChanges
-from pyswarm.manager.store.formats import check_writable, has_older_managers
+from pyswarm.manager.store.formats import can_store, check_writable, has_older_managers
 from pyswarm.manager.store.group_commit import GroupCommit
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
@@ -154,7 +154,8 @@ class Writer:
 
     def _stamped(self, changes: Sequence[Change]) -> tuple[Change, ...]:
         now = self._clock.now()
-        return tuple([_stamped(change, now) for change in changes])
+        deleted_at = now if can_store(self._store.view, "Delete.at") else 0.0
+        return tuple([_stamped(change, now, deleted_at) for change in changes])
 
     async def _write(self, part: Part, timeout_seconds: float, writes: Sequence[Sequence[Change]] = ()) -> int:
         """`writes` divides the part's changes by audit record; by default they share one record."""
@@ -368,13 +369,13 @@ class Writer:
         return False
 
 
-def _stamped(change: Change, now: float) -> Change:
+def _stamped(change: Change, now: float, deleted_at: float) -> Change:
     if isinstance(change, Update):
         return Update(replace(change.object, updated_at=now))
     if isinstance(change, Create):
         created_at = change.object.created_at or now
         return Create(replace(change.object, created_at=created_at, updated_at=now))
-    return change
+    return replace(change, at=deleted_at) if deleted_at and isinstance(change, Delete) else change
 
 
 def _version_or_raise(outcome: Outcome) -> int:

@@ -47,9 +47,8 @@ async def stream_events(store: Store, request: pb.EventsRequest, clock: Clock) -
 def _follow(store: Store, *, with_history: bool) -> tuple[float, Subscription]:
     """Return the start time of the history, and a subscription from then or from now on."""
     while with_history and (commits := store.history()):
-        oldest = min((at for event in commits[0].events if (at := event.object.updated_at)), default=0.0)
         try:
-            return oldest, store.watch_after(commits[0].version - 1, limit=QUEUE_LIMIT)
+            return _time_of(commits[0]), store.watch_after(commits[0].version - 1, limit=QUEUE_LIMIT)
         except VersionTooOld:
             continue  # the oldest commit was just evicted
     _, subscription = store.view_and_watch(limit=QUEUE_LIMIT)
@@ -57,9 +56,7 @@ def _follow(store: Store, *, with_history: bool) -> tuple[float, Subscription]:
 
 
 def _messages(commit: Commit, kinds: set[str], rights: Rights) -> list[pb.ClusterEvent]:
-    """Return a commit's events. A commit that only deletes has no stored timestamp, so its apply time is used."""
-    timestamps = [event.object.updated_at for event in commit.events if event.action != "delete"]
-    at = max(timestamps, default=0.0) or commit.applied_at
+    at = _time_of(commit)
     events = [_redacted(event, rights) for event in commit.events]
     return [
         pb.ClusterEvent(
@@ -73,6 +70,12 @@ def _messages(commit: Commit, kinds: set[str], rights: Rights) -> list[pb.Cluste
         for e in user_events(events, commit.snapshot)
         if e.type in kinds
     ]
+
+
+def _time_of(commit: Commit) -> float:
+    """Deletions that were written before format 8 have no time, and get that of their latest replay."""
+    times = (event.deleted_at if event.action == "delete" else event.object.updated_at for event in commit.events)
+    return max(times, default=0.0) or commit.applied_at
 
 
 def _redacted(event: Event, rights: Rights) -> Event:
