@@ -7,6 +7,7 @@ from typing import NamedTuple
 from pyswarm.common.rules.convergence.model import Goal, Observation, Slot
 from pyswarm.common.rules.convergence.slots import is_stopping, slot_name
 from pyswarm.common.rules.storage.host_folders import awaited_folder
+from pyswarm.common.rules.tasks.failure_remedy import failure_remedy
 from pyswarm.common.rules.tasks.health import Assessment
 from pyswarm.common.rules.tasks.renewal import was_only_renewed
 from pyswarm.common.rules.tasks.served_ports import PortProblem, lost_port_problem
@@ -62,7 +63,7 @@ def task_failure(service: Service, observation: Observation, facts: Assessment, 
         advice = f" {rollback_advice(goal.name)}"
     else:
         advice = _undo_advice(service, goal)
-    return WaitFailure(reason, logs_remedy(goal.name) + advice)
+    return WaitFailure(reason, _task_remedy(service, observation, goal) + advice)
 
 
 def earlier_pause_failure(service: Service, goal: Goal) -> WaitFailure:
@@ -111,10 +112,15 @@ def _describe_failed_update(update: UpdateState, message: str, goal: Goal) -> st
     return ""
 
 
+def _task_remedy(service: Service, observation: Observation, goal: Goal) -> str:
+    since_request = (task for task in observation.tasks if task.id not in goal.previously_ended_ids)
+    return failure_remedy(service, since_request) or logs_remedy(goal.name)
+
+
 def _update_remedy(service: Service, observation: Observation, goal: Goal) -> str:
     problem = _lost_port(service, observation, goal)
     if problem is None:
-        return logs_remedy(goal.name)
+        return _task_remedy(service, observation, goal)
     if service.update_status.state is not UpdateState.PAUSED or was_only_renewed(service):
         return problem.remedy
     return f"{problem.remedy} {rollback_advice(goal.name)}"

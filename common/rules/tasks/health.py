@@ -13,6 +13,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from pyswarm.common.rules.tasks.failure_remedy import was_killed_for_memory
 from pyswarm.common.rules.tasks.restart_tracker import STABLE_SECONDS, tracker_of
 from pyswarm.common.rules.tasks.served_ports import PortCheck, PortProblem, describe_unserved, port_problem
 from pyswarm.common.rules.tasks.servers import NO_SERVER, has_failed_for_good
@@ -279,7 +280,15 @@ def _troubled_health(troubled: Sequence[SlotHealth], serving: int, desired: int,
 def _slot_message(slot: SlotHealth) -> str:
     """A task that the scheduler has refused counts as starting for `PENDING_SECONDS`, but nothing is starting it."""
     is_refused = slot.reason is HealthReason.STARTING and slot.task.state is TaskState.PENDING and slot.task.status.err
-    return "waiting for a node" if is_refused else _SLOT_MESSAGES[slot.reason]
+    if is_refused:
+        return "waiting for a node"
+
+    if slot.reason is HealthReason.KEEPS_EXITING and (last := slot.restarts.last) is not None:
+        if last.state is TaskState.REJECTED:
+            return "failing to start"
+        if any(map(was_killed_for_memory, slot.restarts.exits[:1])):
+            return "running out of memory"
+    return _SLOT_MESSAGES[slot.reason]
 
 
 def _slot_cause(slot: SlotHealth, ports: PortCheck) -> tuple[str, str]:

@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from msgspec import Struct
 
 from pyswarm.common.rules.node_names import node_name
+from pyswarm.common.rules.tasks.failure_remedy import failure_remedy
 from pyswarm.common.rules.tasks.health import Assessment
 from pyswarm.common.rules.tasks.renewal import stale_files_remedy, was_only_renewed
 from pyswarm.common.rules.tasks.slot_history import slot_key
@@ -93,7 +94,9 @@ def explain_task(snapshot: Snapshot, task: Task, commits: Commits) -> Explanatio
     placement = placement_of_task(snapshot, task)
     advice = [*lost_writer_remedies(snapshot, (task,)), *lost_volume_remedies(snapshot, (task,))]
     if task.state.is_failure and not is_node_fault(task):
-        advice.append(f"Read its output: `pyswarm service logs {service_name_of(snapshot, task)}`.")
+        service = snapshot.service(task.service_id)
+        remedy = "" if service is None else failure_remedy(service, (task,))
+        advice.append(remedy or f"Read its output: `pyswarm service logs {service_name_of(snapshot, task)}`.")
     else:
         advice += placement.remedies
 
@@ -256,10 +259,15 @@ def _failure_remedies(snapshot: Snapshot, service: Service, health: ServiceHealt
     advice = []
     if is_update_retrying or is_update_paused:
         advice.append(_failed_update_remedy(snapshot, service))
-    if has_unreplaced_failures:
-        advice += host_path_remedies(snapshot, service, failed)
-    if is_update_retrying or has_unreplaced_failures or keeps_crashing:
-        advice.append(f"Read its output: `pyswarm service logs {service.spec.name}`.")
+    if not (is_update_retrying or has_unreplaced_failures or keeps_crashing):
+        return advice
+
+    if has_unreplaced_failures and (remedies := host_path_remedies(snapshot, service, failed)):
+        return [*advice, *remedies]
+    if remedy := failure_remedy(service, failed):
+        return [*advice, remedy]
+
+    advice.append(f"Read its output: `pyswarm service logs {service.spec.name}`.")
     if keeps_crashing and service.keeps.files:
         advice.append(stale_files_remedy(service))
     return advice

@@ -16,6 +16,9 @@ from pyswarm.proto.v1 import alerts_pb2 as pb
 _STATES: Final = ("firing", "caused", "pending", "silenced")
 """The most urgent first."""
 
+_CRITICAL_STATES: Final = ("firing", "pending", "caused")
+"""These come before all warnings. An outage that has yet to fire stands above its effects."""
+
 
 def list_alerts(snapshot: Snapshot, problems: Sequence[Alert], rights: Rights, *, now: float) -> pb.ListAlertsResponse:
     by_key = {alert.key: alert for alert in problems}
@@ -39,11 +42,11 @@ def list_alerts(snapshot: Snapshot, problems: Sequence[Alert], rights: Rights, *
                 command=alert.command,
                 since=alert.since,
                 state="silenced" if silence_end else "caused" if cause else _own_state(snapshot, alert, now),
-                caused_by=f"{cause.subject_kind} {cause.subject_name}" if cause and is_cause_visible else "",
+                caused_by=_cause_name(alert, cause) if cause and is_cause_visible else "",
                 silenced_until=silence_end,
             )
         )
-    statuses.sort(key=lambda s: (_STATES.index(s.state), s.severity != "critical", s.since, s.rule, s.subject_name))
+    statuses.sort(key=lambda status: (_urgency(status), status.since, status.rule, status.subject_name))
     failed_deliveries = [
         pb.FailedDelivery(
             destination=each.id,
@@ -56,6 +59,17 @@ def list_alerts(snapshot: Snapshot, problems: Sequence[Alert], rights: Rights, *
         if each.error and rights.scope is None
     ]
     return pb.ListAlertsResponse(alerts=statuses, failed_deliveries=failed_deliveries)
+
+
+def _urgency(status: pb.AlertStatus) -> int:
+    if status.severity == "critical" and status.state in _CRITICAL_STATES:
+        return _CRITICAL_STATES.index(status.state)
+    return len(_CRITICAL_STATES) + _STATES.index(status.state)
+
+
+def _cause_name(alert: Alert, cause: Alert) -> str:
+    is_same_subject = (cause.subject_kind, cause.subject_name) == (alert.subject_kind, alert.subject_name)
+    return cause.rule if is_same_subject else f"{cause.subject_kind} {cause.subject_name}"
 
 
 def _visible_alerts(snapshot: Snapshot, problems: Sequence[Alert], rights: Rights) -> Mapping[str, Alert]:

@@ -18,6 +18,7 @@ from pyswarm.common.alerts.catalogue import (
     new_alert,
 )
 from pyswarm.common.rules.storage.layer_usage import describe_layer, fullest
+from pyswarm.common.rules.tasks.failure_remedy import failure_remedy
 from pyswarm.common.rules.tasks.health import Assessment, describe_missed_run, last_ended_run
 from pyswarm.common.rules.tasks.task_waits import task_error
 from pyswarm.manager.core.health.assessor import Assessor
@@ -37,7 +38,7 @@ from pyswarm.manager.features.usage.summary import ServiceSummary
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.alerts import Alert, alert_key
 from pyswarm.proto.model.attempts import TaskExit
-from pyswarm.proto.model.health import FAILURES_MAX, HealthReason
+from pyswarm.proto.model.health import FAILURES_MAX, HealthReason, HealthState
 from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.routes import PROXY_NAME
@@ -129,7 +130,16 @@ def _failure_alert(service: Service, assessment: Assessment) -> Alert:
     cause = _last_error(assessment.failed) or next((exit.cause for exit in _last_failures(assessment)), "")
     is_scheduled = service.spec.schedule is not None
     caused_by = alert_key("PyswarmCronRunFailed", service.id) if is_scheduled else route_down_key(service.id)
-    return replace(service_alert("PyswarmTasksFailing", service, cause=cause), caused_by=caused_by)
+    alert = _by_outage(service_alert("PyswarmTasksFailing", service, cause=cause), service, assessment)
+    return replace(alert, caused_by=caused_by, remedy=failure_remedy(service, assessment.failed))
+
+
+def _by_outage(alert: Alert, service: Service, assessment: Assessment) -> Alert:
+    """Make an alert critical if the service has no replica that lasts."""
+    has_replica = bool(assessment.steady) or any(slot.is_filled for slot in assessment.slots)
+    is_failing = assessment.health.state in (HealthState.DOWN, HealthState.CRASH_LOOP)
+    is_down = is_failing and not has_replica and not service.spec.mode.is_job
+    return replace(alert, severity="critical") if is_down else alert
 
 
 def _last_failures(assessment: Assessment) -> list[TaskExit]:
@@ -166,6 +176,7 @@ def _replica_alerts(
     if health.missing and not is_progressing:
         cause = health.cause or health.message
         alert = service_alert("PyswarmReplicasMissing", service, cause=cause, value=str(health.missing))
+        alert = _by_outage(alert, service, assessment)
         is_proxy_down = service.spec.name == PROXY_NAME and not snapshot.running_of_service(service.id)
         node_key = absent_node_key(snapshot, service, assessment)
         yield replace(alert, caused_by=node_key or (PROXY_DOWN_KEY if is_proxy_down else caused_by))

@@ -12,9 +12,11 @@ from pyswarm.manager.api.control.explain import explain, explanation_message
 from pyswarm.manager.api.explain.explanation import Explanation
 from pyswarm.manager.api.explain.verdicts import node_groups, remedies
 from pyswarm.manager.core.scheduler.schedule import schedule
+from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import InvalidArgument, NotFound
-from pyswarm.proto.model.objects import CronStatus
+from pyswarm.proto.model.objects import ContainerStatus, CronStatus
+from pyswarm.proto.model.resources import Resources
 from pyswarm.proto.model.spec import CronSchedule, ReplicatedJob, RestartPolicy
 from pyswarm.proto.model.states import Availability, NodeState, TaskState, UpdateState
 
@@ -290,3 +292,32 @@ def test_running_tasks_that_break_a_limit_are_reported_with_the_way_to_enforce_i
     explanation = explain(world.snapshot, "web", [])
     assert "1 task runs more than the limit of 1 per node allows" in explanation.facts
     assert "`pyswarm service update --force web`" in " ".join(explanation.remedies)
+
+
+def test_a_missing_image_is_not_described_as_a_program_that_exits():
+    world = RecordingWorld()
+    world.missing.add("r/typo:1")
+    world.create(a_service_spec(image="r/typo:1"))
+    world.run_for(60)
+    explanation = world.why("web")
+    assert "its task is failing to start" in explanation.facts[0]
+    assert "image" in explanation.remedies[0]
+    assert "output" not in str(explanation.remedies).replace("no output", "")
+
+
+@pytest.mark.parametrize(("limit_bytes", "remedy"), [(64 << 20, "--limit-memory 128M web"), (0, "--reserve-memory")])
+def test_running_out_of_memory_has_its_own_remedy(limit_bytes: int, remedy: str):
+    world, spec = RecordingWorld(), a_service_spec()
+    resources = replace(spec.task_template.resources, limits=Resources(memory_bytes=limit_bytes))
+    world.create(replace(spec, task_template=replace(spec.task_template, resources=resources)))
+    for _ in range(4):
+        while not world.running("web"):
+            world.run_for(1)
+        (task,) = world.running("web")
+        killed = ContainerStatus(exit_code=137, oom_killed=True)
+        status = replace(task.status, state=TaskState.FAILED, timestamp=world.clock.now(), container_status=killed)
+        world.apply([Update(replace(task, status=status))])
+    explanation = world.why("web")
+    assert "its task is running out of memory" in explanation.facts[0]
+    (advice,) = explanation.remedies
+    assert remedy in advice

@@ -505,3 +505,11 @@ async def test_a_scoped_user_sees_only_the_failures_of_the_own_stack(
     world.remove("shop_web")
     world.clock.advance(15)
     assert "shop_web" not in [alert.subject_name for alert in await listed(world, monkeypatch)]
+
+
+@pytest.mark.long
+async def test_a_service_without_a_lasting_replica_is_critical_and_has_the_remedy_for_its_cause(world: AlertWorld):
+    await crash_loop(world, is_oom=True)
+    (incident,) = world.incidents
+    assert (incident.rule, incident.severity) == ("PyswarmTasksFailing", "critical")
+    assert "--reserve-memory" in incident.remedy

@@ -81,3 +81,15 @@ def test_a_scoped_user_sees_only_their_stacks_alerts_and_no_other_name() -> None
     }
     assert "blog" not in str(response)
     assert not response.failed_deliveries
+
+
+def test_an_outage_is_on_top_before_it_fires_and_no_alert_is_caused_by_its_own_subject() -> None:
+    fields = {"service": "web", "protocol": "https", "host": "shop.test", "path": ""}
+    outage = new_alert("PyswarmRouteDown", Subject("service", "web", "web"), since=NOW - 1, **fields)
+    effect = replace(replicas_missing("web", caused_by=outage.key), severity="critical")
+    response = list_alerts(Snapshot.of(), [NODE_DOWN, effect, outage], UNRESTRICTED, now=NOW)
+    assert [(alert.rule, alert.state, alert.caused_by) for alert in response.alerts] == [
+        ("PyswarmRouteDown", "pending", ""),
+        ("PyswarmReplicasMissing", "caused", "PyswarmRouteDown"),
+        ("PyswarmNodeDown", "firing", ""),
+    ]
