@@ -178,7 +178,7 @@ _EXTENSIONS: Mapping[str, str] = {
     "autoscale": "bounds and usage targets by which the number of replicas is [adjusted](scheduling.md#autoscaling)",
     "failover": "`safe` waits for a replica's data and for its old task to stop; `always` starts it elsewhere anyway",
     "volume_policy": "an earlier spelling of `failover`: `wait` is `safe`, and `empty` is `always`",
-    "schedule": "when a job runs: five cron fields and related options",
+    "schedule": 'when a job runs: five cron fields, as in `schedule: "0 3 * * *"` (UTC), or a mapping with options',
     "affinities": "services to be near to or away from, as `service!=db` or `service==cache@node.labels.zone`",
     "strategy": "`spread` (the emptiest node) or `binpack` (the fullest that fits)",
     "priority": "the pending task with the highest priority is scheduled first",

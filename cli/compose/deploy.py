@@ -317,6 +317,8 @@ def _move_config(deploy: Section, warnings: Warnings) -> MoveConfig:
 def _schedule(deploy: Section, warnings: Warnings) -> CronSchedule | None:
     if deploy.get("schedule") is None:
         return None
+    if isinstance(deploy.get("schedule"), Scalar):
+        return CronSchedule(deploy.text("schedule"))
     schedule = deploy.checked_section("schedule", SCHEDULE, warnings)
     default = CronSchedule()
     return CronSchedule(

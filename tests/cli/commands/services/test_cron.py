@@ -92,6 +92,16 @@ def test_an_invalid_schedule_is_rejected(pyswarm: Any, manager: LiveManager, fla
     assert not list(manager.snapshot.services())
 
 
+def test_a_schedule_may_be_just_its_expression(pyswarm: Any, manager: LiveManager, tmp_path: Any):
+    path = tmp_path / "shop.yaml"
+    file = "services: {{backup: {{image: 'r/backup:1', deploy: {{schedule: '{}'}}}}}}"
+    path.write_text(file.format("0 3 * *"))
+    assert "Write five fields" in pyswarm.fails("stack", "deploy", "-q", "-c", str(path), "shop")
+    path.write_text(file.format("0 3 * * *"))
+    pyswarm.ok("stack", "deploy", "-q", "-c", str(path), "shop")
+    assert manager.snapshot.service_by_name("shop_backup").spec.schedule == CronSchedule("0 3 * * *")
+
+
 def test_a_stack_has_scheduled_jobs(pyswarm: Any, manager: LiveManager, tmp_path: Any):
     path = tmp_path / "shop.yaml"
     path.write_text(
