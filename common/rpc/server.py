@@ -178,9 +178,9 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
             self._check_certificates(caller, direct_caller, certificate_pem)
             rule = rule_of(method)
             if caller is not None and caller.user_id and self._users is not None and rule != CLOSED:
-                find_user = await admit_user(caller, method, rule, self._users, self._clock)
+                find_user = await admit_user(caller, rule, self._users, self._clock)
             elif not rule.admits(caller):
-                raise _access_denied(caller, method, rule)
+                raise _access_denied(caller, rule)
         except PermissionDenied as error:
             log.warning("call refused", method=method, peer=peer, listener=self._listener.value, reason=error.message)
             raise _CallRefused(caller or Caller(peer=peer), error) from error
@@ -291,9 +291,9 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
             raise removed_caller(caller.node_id)
 
 
-def _access_denied(caller: Caller | None, method: str, rule: Rule) -> PermissionDenied:
+def _access_denied(caller: Caller | None, rule: Rule) -> PermissionDenied:
     return PermissionDenied(
-        f"{method} cannot be called by {_describe_caller(caller)}: it is open to {rule}",
+        f"{_describe_caller(caller)} may not make this request: it is open to {rule}",
         remedy="Run the command on a manager." if caller and caller.role is Role.WORKER else "",
         reason=Reason.UNKNOWN_METHOD if rule == CLOSED else "",
     )

@@ -38,12 +38,12 @@ def check_not_expired(user: User, *, now: float) -> None:
         )
 
 
-def check_may_call(user: User, method: str, rule: Rule) -> None:
+def check_may_call(user: User, rule: Rule) -> None:
     """Raise PermissionDenied unless the user's role and scope allow the method."""
-    name, action = user.spec.name, method.removeprefix("/pyswarm.v1.").replace("/", ".")
+    name = user.spec.name
     if rule.user is None:
         raise PermissionDenied(
-            f"{method} cannot be called by users: it is open to {rule}", remedy="Run it as root on the node."
+            f"users may not make this request: it is open to {rule}", remedy="Run it as root on the node."
         )
     if user.spec.role < rule.user:
         role = rule.user.name.lower()
@@ -52,12 +52,12 @@ def check_may_call(user: User, method: str, rule: Rule) -> None:
         if rule.user is not UserRole.ADMIN or not user.spec.is_scoped:
             remedy += f", or to run `pyswarm user update {name} --role {role}`"
         raise PermissionDenied(
-            f"{action} needs the role {role}, and user {name} has the role {user.spec.role.name.lower()}",
+            f"this request needs the role {role}, and user {name} has the role {user.spec.role.name.lower()}",
             remedy=f"{remedy}.",
         )
     if user.spec.is_scoped and not rule.scoped:
         raise PermissionDenied(
-            f"{action} concerns the whole cluster, and user {name} is limited to {', '.join(user.spec.stacks)}",
+            f"this request concerns the whole cluster, and user {name} is limited to {', '.join(user.spec.stacks)}",
             remedy="Ask an admin, or a user who is not limited to stacks, to do it.",
         )
 

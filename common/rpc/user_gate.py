@@ -21,7 +21,7 @@ class UserDirectory(Protocol):
         """Wait until the copy includes everything committed so far. Gives up silently after a few seconds."""
 
 
-async def admit_user(caller: Caller, method: str, rule: Rule, users: UserDirectory, clock: Clock) -> Callable[[], User]:
+async def admit_user(caller: Caller, rule: Rule, users: UserDirectory, clock: Clock) -> Callable[[], User]:
     """Authorize the call, and return a function that rechecks the user's access and returns the current record.
 
     Both this function and the returned one raise PermissionDenied or NoLeader.
@@ -32,12 +32,12 @@ async def admit_user(caller: Caller, method: str, rule: Rule, users: UserDirecto
 
     try:
         initial_user = look_up()
-        check_may_call(initial_user, method, rule)
+        check_may_call(initial_user, rule)
     except (PermissionDenied, NoLeader):
         # A follower may not have applied the key or role that the leader has just granted.
         await users.catch_up()
         initial_user = look_up()
-        check_may_call(initial_user, method, rule)
+        check_may_call(initial_user, rule)
 
     def find_user() -> User:
         user = look_up()

@@ -109,7 +109,7 @@ def test_a_locked_managers_disk_grants_no_manager_access_and_its_node_keeps_work
 
     status, output = cluster.list_nodes_with(cluster.certificates(robbed), on="w1", to=other)
     assert status != 0
-    assert "cannot be called by a worker" in output
+    assert "a worker may not make this request" in output
 
     def shown() -> dict[str, str]:
         return next(node for node in cluster.nodes(on=other) if node["Hostname"] == robbed)

@@ -67,7 +67,7 @@ def test_a_workers_certificate_cannot_call_what_only_managers_may(cluster: Clust
 def test_the_administrator_of_a_manager_can_ask_another_one(cluster: Cluster):
     elsewhere = ["--host", cluster.lab.host("m1").address, "node", "ls", "--format", "json"]
     assert len(records(cluster.pyswarm(*elsewhere, on="m2"))) == len(cluster.lab.hosts)
-    assert "cannot be called by a worker" in cluster.refused(*elsewhere, on="w1")
+    assert "a worker may not make this request" in cluster.refused(*elsewhere, on="w1")
 
 
 def test_a_certificate_of_another_cluster_is_refused(cluster: Cluster, tmp_path):

@@ -111,7 +111,7 @@ async def test_call_cost_does_not_depend_on_the_number_of_methods(world: World, 
 
 async def test_a_workers_certificate_cannot_call_manager_methods(world: World, caplog: pytest.LogCaptureFixture):
     async with connect(world.address, world.certificates("w1", Role.WORKER)) as channel:
-        with pytest.raises(PermissionDenied, match="GetInfo cannot be called by a worker") as refused:
+        with pytest.raises(PermissionDenied, match="a worker may not make this request") as refused:
             await info(channel)
     assert refused.value.remedy == "Run the command on a manager."
     assert world.greeter.callers == []
@@ -229,7 +229,7 @@ async def test_a_manager_may_forward_a_callers_identity(world: World):
     async with connect(world.address, world.certificates("m2", Role.MANAGER)) as channel:
         assert await renew(channel, metadata=_forwarded(original)) == "m1:w7"
         assert world.last_caller == msgspec.structs.replace(original, via_node_id="m2")
-        with pytest.raises(PermissionDenied, match="cannot be called by a worker"):
+        with pytest.raises(PermissionDenied, match="a worker may not make this request"):
             await info(channel, metadata=_forwarded(original))
         local = Caller(is_local=True, cluster_id="ours")
         await info(channel, metadata=_forwarded(local))
@@ -308,7 +308,7 @@ async def test_the_unix_socket_is_the_administrators(tmp_path: Path):
         async with open_unix_channel(path) as channel:
             await info(channel)
             assert greeter.callers[-1] == Caller(is_local=True, cluster_id="ours", peer=greeter.callers[-1].peer)
-            with pytest.raises(PermissionDenied, match="cannot be called by the local administrator"):
+            with pytest.raises(PermissionDenied, match="the local administrator may not make this request"):
                 await renew(channel)
             with pytest.raises(PermissionDenied):
                 await renew(channel, metadata=_forwarded(Caller("m1", Role.MANAGER, "ours")))
@@ -405,7 +405,7 @@ def test_a_refusal_suggests_only_a_role_that_the_user_can_have(
 ):
     path = f"/pyswarm.v1.Control/{method}"
     with pytest.raises(PermissionDenied) as refused:
-        check_may_call(User("u1", spec=UserSpec("victor", UserRole.VIEWER, stacks)), path, rule_of(path))
+        check_may_call(User("u1", spec=UserSpec("victor", UserRole.VIEWER, stacks)), rule_of(path))
     assert ("--role" in refused.value.remedy) == suggests_role
 
 
@@ -442,7 +442,7 @@ def test_a_caller_that_is_named_without_forwarding_is_ignored():
 def test_a_scoped_user_cannot_call_a_method_for_the_whole_cluster():
     rule = Mock(user=UserRole.VIEWER, scoped=False)
     with pytest.raises(PermissionDenied, match="concerns the whole cluster"):
-        check_may_call(User("u1", spec=UserSpec("alice", UserRole.OPERATOR, ("shop",))), "/pyswarm.v1.A/B", rule)
+        check_may_call(User("u1", spec=UserSpec("alice", UserRole.OPERATOR, ("shop",))), rule)
 
 
 def test_a_call_ends_when_its_users_role_changes_but_not_when_the_user_is_extended():

@@ -51,7 +51,7 @@ async def test_one_servicer_is_created_at_the_first_authorized_call_and_serves_a
         return servicers[-1]
 
     async with channel_to(tmp_path, create_servicer) as channel:
-        with pytest.raises(PermissionDenied, match="cannot be called by the local administrator"):
+        with pytest.raises(PermissionDenied, match="the local administrator may not make this request"):
             await logs_pb2_grpc.LogBrokerStub(channel).AnswerPaths(needs_pb2.PathQueryResult())
         assert servicers == []
 

@@ -82,7 +82,7 @@ def test_the_only_plaintext_key_is_a_workers(theft: StolenDisk):
     ids=["control", "unlock key", "members", "leave"],
 )
 async def test_manager_only_rpcs_are_denied(theft: StolenDisk, call: Call):
-    with pytest.raises(PermissionDenied, match="cannot be called by a worker"):
+    with pytest.raises(PermissionDenied, match="a worker may not make this request"):
         await theft.try_on_the_other(call)
 
 

@@ -279,5 +279,5 @@ async def test_a_daemon_that_knows_no_users_refuses_an_admin(tmp_path: Path):
         serving(ca.issue(tmp_path / "m", "m", Role.MANAGER), Greeter()) as address,
         open_channel(address, channel_credentials(lambda: certificates)) as channel,
     ):
-        with pytest.raises(PermissionDenied, match="cannot be called by a user"):
+        with pytest.raises(PermissionDenied, match="a user may not make this request"):
             await info(channel)

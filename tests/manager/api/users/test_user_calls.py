@@ -236,7 +236,7 @@ async def test_root_can_call_as_a_user_and_then_has_only_that_users_rights(clust
         await ControlStub(channel).ListServices(control_pb2.ListServicesRequest(), metadata=metadata)
         with pytest.raises(PermissionDenied, match="needs the role admin"):
             await UsersStub(channel).ListUsers(pb.ListUsersRequest(), metadata=metadata)
-        with pytest.raises(PermissionDenied, match="cannot be called by users"):
+        with pytest.raises(PermissionDenied, match="users may not make this request"):
             await ca_pb2_grpc.LocalCAStub(channel).CertifyAdministrator(
                 ca_pb2.CertifyAdministratorRequest(), metadata=metadata
             )
