@@ -9,7 +9,6 @@ from pyswarm.cli.library.projects.summary_output import summary_text
 from pyswarm.cli.library.up.plan import ProjectPlan
 from pyswarm.cli.library.up.progress import UpProgress
 from pyswarm.cli.library.up.result import UpResult
-from pyswarm.cli.library.up.written_files import describe_recreation
 from pyswarm.cli.progress.build_display import show_build
 from pyswarm.cli.view.services.routes import RouteOverview
 from pyswarm.common.printable import escape_line
@@ -28,9 +27,6 @@ class UpDisplay(TerminalProgress, UpProgress):
 
         self._shown_plan = text
         click.echo(text)
-        recreated = plan.deploy.recreated_services
-        if recreation := describe_recreation(plan.summary, plan.deployed.tasks, recreated=recreated):
-            click.echo(recreation)
 
     async def build(self, name: str, run: RunBuild, *, ships_files: bool) -> RemoteBuildResult:
         return await show_build("quiet" if ships_files or self.is_quiet else "auto", name, run)

@@ -47,6 +47,8 @@ class ServiceSummary(Struct, frozen=True):
     new_defaults: tuple[str, ...] = ()
     ports: tuple[str, ...] = ()
     """Who can reach its published ports, if the service is new or that changes."""
+    is_interrupted: bool = False
+    """Whether it serves nothing until its new tasks are ready."""
 
     def masked(self) -> "ServiceSummary":
         return replace(self, spec=self.spec and masked_spec(self.spec))
@@ -142,6 +144,7 @@ def summarize_services(
             action = "update" if reasons else _ACTIONS.get(service.change.action, "unchanged")
             replaces_tasks = bool(service.stopped) or "image" in reasons or "shipped files" in reasons
             summary = ServiceSummary(spec.name, action, (*reasons, *unplaced), nodes, spec, replaces_tasks)
+        summary = replace(summary, is_interrupted=summary.replaces_tasks and spec.name in plan.interrupted_services)
         yield replace(summary, keeps=service.keeps, new_defaults=tuple(service.new_defaults), ports=ports)
     yield from (ServiceSummary(name, "remove", replaces_tasks=True) for name in planned)
 

@@ -8,6 +8,7 @@ import msgspec
 
 from pyswarm.cli.library.projects.mounts import MountKind
 from pyswarm.cli.library.projects.summary import MemberGroupSummary, MountSummary, ServiceSummary, Summary
+from pyswarm.cli.view.services.stack_plan import describe_downtime
 from pyswarm.common.printable import escape_line
 
 _VERBS: Final = {"created": "create", "updated": "update", "removed": "remove", "converted": "convert", "kept": "keep"}
@@ -23,6 +24,7 @@ def summary_text(summary: Summary) -> str:
         return f"Stack {summary.stack} is unchanged."
     lines = [f"Plan for stack {summary.stack}:"]
     lines += _columns(list(_change_rows(summary)))
+    lines += filter(None, [describe_downtime([each.name for each in summary.services if each.is_interrupted])])
     lines += map(_member_line, summary.member_groups)
     lines += _replica_lines(summary.services)
     if summary.mounts:

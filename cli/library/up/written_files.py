@@ -6,11 +6,8 @@ from typing import NamedTuple
 
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.tasks.written_files import TaskWrites, written_files
-from pyswarm.cli.library.projects.summary import Summary
-from pyswarm.cli.library.projects.summary_output import first_few
 from pyswarm.cli.records import TaskList
 from pyswarm.common.printable import escape_line
-from pyswarm.common.rules.storage.container_files import has_had_files
 from pyswarm.common.rules.storage.kept_files import RETENTION_DAYS
 from pyswarm.common.specs.storage.image_mounts import describe_written_files, has_writable_image_mount
 from pyswarm.proto.model.objects import Service, WrittenFiles
@@ -45,22 +42,6 @@ def continuing_service_ids(listing: TaskList) -> set[str]:
     """Return the services whose live tasks all keep their files through a stop or a restart."""
     live = [task for task in listing.tasks if task.is_live]
     return {task.service_id for task in live} - {task.service_id for task in live if not task.keeps_files}
-
-
-def describe_recreation(summary: Summary, listing: TaskList, *, recreated: Container[str]) -> str:
-    """Return the plan's line about the containers whose files a deploy discards, or "".
-
-    `recreated` names the services that get new containers without a change.
-    """
-    started_ids = {task.service_id for task in listing.tasks if has_had_files(task)}
-    started = {service.spec.name: service for service in listing.services.values() if service.id in started_ids}
-    names = []
-    for planned in summary.services:
-        if (service := started.get(planned.name)) is not None:
-            is_changed = planned.action == "update" and (planned.replaces_tasks or service.is_stopped)
-            if is_changed or planned.name in recreated:
-                names.append(planned.name)
-    return f"Recreated containers lose their files outside volumes: {first_few(names)}" if names else ""
 
 
 def classify_writes(tasks: Sequence[TaskWrites]) -> Writes:

@@ -1,6 +1,6 @@
 """Render the output of `stack plan`: what a deploy would do (pure)."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from pyswarm.common.printable import escape_line
 from pyswarm.common.values.human import plural
@@ -21,6 +21,8 @@ def plan_text(plan: pb.StackPlan) -> str:
     lines = [f"{change.kind.title()} {change.name}: {_action(change)}" for change in plan.others]
     for service in plan.services:
         lines += map(escape_line, _service(service))
+    if downtime := describe_downtime(interrupted_names(plan)):
+        lines.append(escape_line(downtime))
     starts = [task for service in plan.services for task in service.tasks]
     unplaced = sum(bool(task.why_not) for task in starts)
     stopped = sum(service.stopped for service in plan.services)
@@ -31,6 +33,16 @@ def plan_text(plan: pb.StackPlan) -> str:
     elif all(change.action in ("unchanged", "kept") for change in plan.others):
         lines.append("\nNothing would change.")
     return "\n".join(lines)
+
+
+def interrupted_names(plan: pb.StackPlan) -> list[str]:
+    """Return the services that this plan takes down for a while."""
+    replaced = (service.change.name for service in plan.services if service.stopped and not service.kept)
+    return sorted(set(replaced).intersection(plan.interrupted_services))
+
+
+def describe_downtime(names: Sequence[str]) -> str:
+    return f"Down until the new tasks are ready: {', '.join(names)}" if names else ""
 
 
 def _action(change: pb.StackChange) -> str:

@@ -32,6 +32,7 @@ from pyswarm.manager.api.caller import caller_name, caller_rights, check_caller_
 from pyswarm.manager.api.control.folder_search import Answers, Survey, search_folders, with_found_folders
 from pyswarm.manager.api.control.registry_logins import logins_in
 from pyswarm.manager.api.control.secrets_and_configs import config_spec, off_loop_for_templates, secret_spec
+from pyswarm.manager.api.explain.downtime import is_down_while_replaced
 from pyswarm.manager.api.explain.keeps_text import describe_keeps
 from pyswarm.manager.api.explain.preview import ServicePreview, changed_specs, forecast
 from pyswarm.manager.api.feature import Feature, StackWrite
@@ -332,9 +333,11 @@ def _plan_message(
         if preview.omitted
     )
     forecasts = {preview.service_id: preview for preview in previews}
+    remaining = filter(None, (after.service(change.id) for change in outcome if change.kind == "service"))
     return pb.StackPlan(
         services=[_planned_service(snapshot, after, affected[id], forecasts[id], rights) for id in affected],
         others=[_change_message(c) for c in outcome if c.id not in affected],
+        interrupted_services=[each.spec.name for each in remaining if is_down_while_replaced(after, each)],
         version=snapshot.version,
         warnings=warnings,
     )

@@ -29,11 +29,11 @@ def test_files_last_until_the_service_changes(cluster: Cluster, developer: Devel
         command = ("service", "exec", f"{developer.name}_web", "cat", "/starts")
         cluster.until(lambda: developer.run(*command).stdout == "x" * count, f"a file with {count} starts")
 
-    assert "outside volumes" not in up(developer, "one")
+    up(developer, "one")
     cluster.pyswarm("update", "--task-history-limit", "0")
     try:
         developer.ok("compose", "stop")
-        assert "outside volumes" not in up(developer, "one")
+        up(developer, "one")
         wait_for_starts(2)
         developer.ok("compose", "restart")
         wait_for_starts(3)
@@ -46,5 +46,5 @@ def test_files_last_until_the_service_changes(cluster: Cluster, developer: Devel
     finally:
         cluster.pyswarm("update", "--task-history-limit", "5")
 
-    assert f"lose their files outside volumes: {developer.name}_web" in up(developer, "two")
+    up(developer, "two")
     wait_for_starts(1)

@@ -125,7 +125,6 @@ def test_a_folder_with_other_files_is_still_repaired_after_a_failed_build(pyswar
 
     plan = pyswarm.ok("up", "--no-wait")
     assert "shop_dir.src has other files" in plan
-    assert "lose their files" not in plan
     manager.until(lambda: storage.merged == {})
 
 
@@ -217,3 +216,22 @@ def test_no_build_refuses_different_images_for_one_build(pyswarm, manager, stora
     Path("compose.yaml").write_text("services: {a: {build: ., image: 'app:1'}, b: {build: ., image: 'app:2'}}")
     storage.images += (layers_pb2.ClusterImageStatus(reference=f"app:{n}@sha256:{n:064}") for n in (1, 2))
     assert "app:1 and app:2 are different images" in pyswarm.fails("up", "--no-wait", "--no-build")
+
+
+def test_the_plan_names_the_services_that_will_be_down_and_no_others(pyswarm, manager, storage):
+    def up(version: int) -> str:
+        services = {
+            "db": "volumes: [data:/data]",
+            "pair": "scale: 2",
+        }
+        lines = [
+            f"  {key}: {{image: 'registry.test/{key}:{version}', {QUICK}, {more}}}" for key, more in services.items()
+        ]
+        Path("compose.yaml").write_text("\n".join(["name: shop", "volumes: {data: {}}", "services:", *lines]))
+        return pyswarm.ok("up", "--no-wait")
+
+    assert "Down" not in up(1)
+    manager.until(lambda: [len(manager.running(f"shop_{key}")) for key in ("db", "pair")] == [1, 2])
+    plan = up(2)
+    assert "Down until the new tasks are ready: shop_db\n" in plan
+    assert "lose their files" not in plan
