@@ -8,7 +8,7 @@ from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, ControlClient
 from pyswarm.cli.client.storage.node_storage import QUERY_TIMEOUT_SECONDS
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.common import previous_release
-from pyswarm.proto.errors import NoLeader, SwarmError, Unreachable
+from pyswarm.proto.errors import FailedPrecondition, NoLeader, SwarmError, Unreachable
 from pyswarm.proto.v1 import node_storage_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2
 
@@ -87,6 +87,19 @@ async def _remove(
             problem = f"tasks on node {volume.node_name} still use it"
             return VolumeRemoval(volume, f"{problem}. Repeat the command when they have stopped.")
         await asyncio.sleep(_POLL_SECONDS)
+
+
+async def remove_node_volume(client: ControlClient, name: str, *, node: str, dry_run: bool = False) -> str:
+    """Delete a `local` volume on any node, and return a note on the data that remains. Raises SwarmError."""
+    request = pb.RemoveNodeVolumeRequest(name=name, node=node, dry_run=dry_run)
+    response = await _stub(client).RemoveNodeVolume(request, timeout=QUERY_TIMEOUT_SECONDS)
+    if response.is_stopping:
+        raise FailedPrecondition(
+            f"containers of tasks on node {node} still mount volume {name}",
+            remedy=f"Repeat the command when they are gone. `pyswarm node ps {node}` lists the tasks.",
+        )
+    note: str = response.note
+    return note
 
 
 async def query_folder(

@@ -74,13 +74,15 @@ class VolumeLookup:
         return NotFound(
             f"no such volume: {name}",
             remedy="This command reaches only this node's `local` volumes. On a manager, "
-            "`pyswarm volume ls --nodes` shows which node has each.",
+            "`pyswarm volume ls --nodes` shows which node has each, and `pyswarm volume rm --node NODE` removes one.",
         )
 
 
 def no_such_cluster_volume(name: str) -> NotFound:
     return NotFound(
-        f"no such cluster volume: {name}", remedy="`pyswarm volume ls --nodes` lists all volumes, with driver and node."
+        f"no such cluster volume: {name}",
+        remedy="`pyswarm volume ls --nodes` lists all volumes, with driver and node. "
+        "`pyswarm volume rm --node NODE` removes a `local` one.",
     )
 
 

@@ -1,13 +1,16 @@
 """`pyswarm volume rm` and `prune`."""
 
 from collections.abc import Sequence
+from functools import partial
 
 import click
 
+from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.local.local_only import reaches_node, require_local_node
 from pyswarm.cli.client.local.node_files import node_file_reader
 from pyswarm.cli.client.local.runtime import connect_runtime, report_event
-from pyswarm.cli.client.run import run
+from pyswarm.cli.client.run import run, run_with
+from pyswarm.cli.client.storage.stack_volumes import remove_node_volume
 from pyswarm.cli.client.storage.volume_lookup import VolumeLookup
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands import pass_settings
@@ -37,15 +40,21 @@ from pyswarm.proto.errors import NotFound, SwarmError
     "that has data, it asks for confirmation at a shell prompt and warns in a script.",
 )
 @cluster_option
+@click.option("--node", default="", metavar="NODE", help="Remove the `local` volume on this node; needs a confirmation")
 @click.option("-f", "--force", is_flag=True, help="Do not prompt, and do not fail if a volume does not exist")
 @yes_option
 @click.argument("names", metavar="VOLUME...", nargs=-1, required=True)
 @pass_settings
-def remove(settings: Settings, cluster: bool, force: bool, yes: bool, names: Sequence[str]) -> None:
+def remove(settings: Settings, cluster: bool, node: str, force: bool, yes: bool, names: Sequence[str]) -> None:
+    if cluster and node:
+        raise click.UsageError("--cluster and --node cannot be combined")
     failures = []
     for name in names:
         try:
-            _remove_one(settings, name, only_cluster=cluster, force=force, yes=yes or force)
+            if node:
+                _remove_on_node(settings, name, node=node, force=force, yes=yes or force)
+            else:
+                _remove_one(settings, name, only_cluster=cluster, force=force, yes=yes or force)
         except SwarmError as error:
             failures.append(error)
     echo_each_failure(failures)
@@ -87,6 +96,21 @@ def _remove_one(settings: Settings, name: str, *, only_cluster: bool, force: boo
     click.echo(name)
     if not only_cluster and reaches_node(settings):
         echo_warnings(_lost_volume_warnings(settings, name))
+
+
+def _remove_on_node(settings: Settings, name: str, *, node: str, force: bool, yes: bool) -> None:
+    try:
+        run_with(connect(settings), partial(remove_node_volume, name=name, node=node, dry_run=True))
+    except NotFound as error:
+        if not force:
+            raise
+        echo_warnings([error.message])
+        return
+
+    confirm(f"This permanently deletes the data of volume {name} on node {node}.", yes=yes)
+    note = run_with(connect(settings), partial(remove_node_volume, name=name, node=node))
+    click.echo(name)
+    echo_warnings(filter(None, [note]))
 
 
 def _lost_volume_warnings(settings: Settings, name: str) -> list[str]:

@@ -227,7 +227,7 @@ def _undeletable(stack: str, specs: Sequence[ServiceSpec]) -> Iterator[str]:
     for name in unlisted_volumes(stack, specs):
         yield (
             f"volume {name} is not deleted, because its name does not start with {stack}_: "
-            f"an admin can run `pyswarm volume rm {name}` on its node"
+            f"an admin can run `pyswarm volume rm --node NODE {name}`"
         )
     for name in cluster_volumes(stack, specs):
         yield f"cluster volume {name} is not deleted: if nothing needs its data, run `pyswarm volume rm {name}`"

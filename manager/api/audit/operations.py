@@ -46,6 +46,7 @@ _ACTIONS: Final[Mapping[str, str]] = {
     "ListRecords": "audit.list",
     "LocateImageForClient": "image.read",
     "RemoveClusterVolume": "volume.remove",
+    "RemoveNodeVolume": "volume.remove",
     "RevokeUserKeys": "user.revoke",
     "SetBackupPolicy": "volume.update",
     "StartMaintenance": "stack.maintenance-on",

@@ -194,7 +194,7 @@ def _steps_to_other_nodes(snapshot: Snapshot, volume: ManagedVolume) -> Iterator
         else:
             yield (
                 f"{fact} If that is the data, copy its files into a volume of that name on node {_node_label(volume)}. "
-                f"If not, run `pyswarm volume rm {volume.name}` on node {copy.node_name}."
+                f"If not, run `pyswarm volume rm --node {copy.node_name} {volume.name}`."
             )
 
 

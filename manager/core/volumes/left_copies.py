@@ -27,7 +27,7 @@ def left_copy_remedy(copy: DataLocation) -> str:
     name = copy.name_on_node
     return (
         f"On node {copy.node_name}, `pyswarm volume inspect {name}` shows the directory with its files. Copy what you "
-        f"need, and then run `pyswarm volume rm {name}` there."
+        f"need, and then run `pyswarm volume rm --node {copy.node_name} {name}`."
     )
 
 

@@ -203,7 +203,7 @@ def forget(snapshot: Snapshot, volume: ManagedVolume) -> Plan:
     if snapshot.find(ManagedVolume, volume.id) is None:
         raise NotFound(
             f"volume {name} on node {volume.node_name} has no backups, policy or copies to forget",
-            remedy="To delete its data, run `pyswarm volume rm` on that node.",
+            remedy=f"To delete its data, run `pyswarm volume rm --node {volume.node_name} {name}`.",
         )
     lookup.check_idle(snapshot, name, volume.node_id)
     if volume.copies:

@@ -21,6 +21,7 @@ from pyswarm.manager.api.access.images import is_foreign
 from pyswarm.manager.api.audit.operations import name_of_node, shorten
 from pyswarm.manager.api.audit.recorder import Recorder
 from pyswarm.manager.api.caller import caller_rights, in_callers_thread
+from pyswarm.manager.api.selection import one_node
 from pyswarm.manager.api.servicer import StoreAccess, StoreServicer
 from pyswarm.manager.core.operations.cluster_images import images_named, is_up
 from pyswarm.manager.core.tasks.placement import is_lost
@@ -75,11 +76,8 @@ class StackVolumesServicer(StoreServicer, node_storage_pb2_grpc.StackVolumesServ
         authorize(rights, snapshot, rules.forget_volume(snapshot, name, node_id).changes)
 
         node = snapshot.node(node_id)
-        if node is not None and is_lost(node):
-            raise FailedPrecondition(
-                f"its node {node_name(node)} is down",
-                remedy="Repeat the command when the node is back, or after `pyswarm node rm` if it is lost for good.",
-            )
+        if node is not None:
+            _check_is_up(node)
         if ending.changes or (node is not None and rules.has_stopping_tasks(snapshot, name, node_id)):
             return pb.RemoveStackVolumeResponse(is_stopping=True)
 
@@ -102,6 +100,32 @@ class StackVolumesServicer(StoreServicer, node_storage_pb2_grpc.StackVolumesServ
 
         note = rules.remaining_data(snapshot, name, node_id)
         return pb.RemoveStackVolumeResponse(note=note, copy_id=copy.id if copy else "")
+
+    async def RemoveNodeVolume(self, request: pb.RemoveNodeVolumeRequest, context: Any) -> pb.RemoveStackVolumeResponse:
+        snapshot, name = await self._read(), request.name
+        node = one_node(snapshot, request.node)
+        _check_is_up(node)
+        await in_callers_thread(rules.check_unneeded, snapshot, name, node.id)
+
+        listing = await self._query_node(node.id, pb.GetNodeStorageRequest().SerializeToString())
+        if not any(each.volume.name == name for each in pb.NodeStorageReport.FromString(listing).volumes):
+            raise NotFound(
+                f"node {node_name(node)} has no volume {name}", remedy="`pyswarm volume ls --nodes` lists them."
+            )
+        note = rules.remaining_data(snapshot, name, node.id)
+        if request.dry_run:
+            return pb.RemoveStackVolumeResponse(note=note)
+
+        await self._recorder.record("volume.remove", shorten(f"{name_of_node(snapshot, node.id)}/{name}"))
+        if not (await self._ask(node.id, pb.NodeStorageQuery(remove_volume=name))).is_removed:
+            return pb.RemoveStackVolumeResponse(is_stopping=True)
+
+        def forget(current: Snapshot) -> Plan:
+            rules.check_unneeded(current, name, node.id)  # a service may have been deployed meanwhile
+            return rules.forget_volume(current, name, node.id)
+
+        await self._write(forget)
+        return pb.RemoveStackVolumeResponse(note=note)
 
     async def _retire_on(
         self, node: Node, request: pb.RemoveStackVolumeRequest
@@ -189,6 +213,14 @@ class StackVolumesServicer(StoreServicer, node_storage_pb2_grpc.StackVolumesServ
 
     async def _ask(self, node_id: str, query: pb.NodeStorageQuery) -> pb.NodeStorageAnswer:
         return pb.NodeStorageAnswer.FromString(await self._query_node(node_id, query.SerializeToString()))
+
+
+def _check_is_up(node: Node) -> None:
+    if is_lost(node):
+        raise FailedPrecondition(
+            f"its node {node_name(node)} is down",
+            remedy="Repeat the command when the node is back, or after `pyswarm node rm` if it is lost for good.",
+        )
 
 
 def nodes_with_image(snapshot: Snapshot, image: str, services: Iterable[Service]) -> list[str]:

@@ -18,7 +18,8 @@ from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
 from pyswarm.manager.core.volumes.copies import only_copies
 from pyswarm.manager.core.volumes.locations import VolumeLocations
 from pyswarm.manager.core.volumes.relocation import forget_location
-from pyswarm.manager.features.volumes.lookup import check_idle
+from pyswarm.manager.features.volumes.lookup import check_idle, check_usable
+from pyswarm.manager.features.volumes.sets import nodes_with_volume, services_using, tasks_using
 from pyswarm.manager.store.changes import Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, NotFound
@@ -76,6 +77,28 @@ def check_removable(snapshot: Snapshot, stack: str, name: str, node_id: str) -> 
     check_idle(snapshot, name, node_id)
 
 
+def check_unneeded(snapshot: Snapshot, name: str, node_id: str) -> None:
+    """Raise if a service or an operation needs the data on this node. A service's copy on another node may remain."""
+    check_volume_name(name)
+    check_idle(snapshot, name, node_id)
+    if (converted := find_cluster_volume(snapshot, name)) is not None:
+        check_usable(snapshot, converted)  # otherwise the directory may still be its only data
+        return
+
+    users = list(services_using(snapshot, [name], node_id))
+    users += filter(None, (snapshot.service(task.service_id) for task in tasks_using(snapshot, [name], node_id)))
+    if nodes_with_volume(snapshot, name).keys() <= {node_id}:
+        volume = VolumeUse(name, "", read_only=False)
+        users += (
+            each for each in snapshot.services() if any(u.prefix and u.may_be(volume) for u in volumes_used(each.spec))
+        )
+    if users:
+        raise FailedPrecondition(
+            f"volume {name} on that node is in use by service {users[0].spec.name}",
+            remedy="Remove that service or its mount first.",
+        )
+
+
 def has_stopping_tasks(snapshot: Snapshot, name: str, node_id: str) -> bool:
     """Whether the node still has tasks of removed services that mounted the volume."""
     node = snapshot.node(node_id)
@@ -114,4 +137,4 @@ def remaining_data(snapshot: Snapshot, name: str, node_id: str) -> str:
 
 def _records_on(snapshot: Snapshot, name: str, node_id: str) -> list[ManagedVolume]:
     records = snapshot.found_by(ManagedVolume, "volume", name)
-    return [record for record in records if data_node_id(snapshot, record.node_id) == node_id]
+    return [each for each in records if each.cluster is None and data_node_id(snapshot, each.node_id) == node_id]

@@ -91,10 +91,18 @@ class Shop:
                 side_effect=lambda request, **_: self.live.do(getattr(self._servicer, name)(request, None))
             )
 
-        return SimpleNamespace(**{name: method(name) for name in ("ListStackVolumes", "RemoveStackVolume")})
+        return SimpleNamespace(
+            **{name: method(name) for name in ("ListStackVolumes", "RemoveStackVolume", "RemoveNodeVolume")}
+        )
 
     async def _query_node(self, _node_id: str, query: bytes) -> bytes:
         runtime: Any = self
+        if not any(
+            field.name in ("remove_volume", "retire_volume")
+            for field, _ in pb.NodeStorageQuery.FromString(query).ListFields()
+        ):
+            volumes = [pb.NodeVolume(volume=volume) for volume in self.volumes.values()]
+            return pb.NodeStorageReport(volumes=volumes).SerializeToString()
         return (await _remove_volume(runtime, runtime, pb.NodeStorageQuery.FromString(query))).SerializeToString()
 
     async def ListVolumes(self, _request: Any) -> runtime_pb2.ListVolumesResponse:
@@ -331,3 +339,16 @@ def test_a_removed_services_volumes_go_only_if_that_service_is_named(pyswarm: An
     assert set(gallery.volumes) == {UPLOADS, "shop_data", "shop_archive"}
     assert pyswarm.run("down", "-v", "db").err == "Stack shop has no services.\n"
     assert set(gallery.volumes) == {UPLOADS, "shop_archive"}
+
+
+def test_volume_rm_reaches_another_node_but_spares_what_a_service_needs(pyswarm: Any, shop: Shop) -> None:
+    remove = ("volume", "rm", "--node", "n1", "shop_data")
+    assert "in use by service shop_db" in pyswarm.fails(*remove, "--yes")
+    pyswarm.ok("down")
+    assert "--yes" in pyswarm.fails(*remove)
+    assert set(shop.volumes) == ALL
+
+    pyswarm.ok(*remove, "--yes")
+    assert set(shop.volumes) == ALL - {"shop_data"}
+    assert "shop_data" not in shop.expected_volumes
+    assert "no volume shop_data" in pyswarm.fails(*remove, "--yes")
