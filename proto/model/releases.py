@@ -81,7 +81,7 @@ class ChangedService(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class PointVolume(Struct, frozen=True, omit_defaults=True, gc=False):
-    """A volume or host path in a restore point. The message in releases.proto describes the fields."""
+    """A volume or host path in a restore point. The message in types.proto describes the fields."""
 
     name: str = ""
     node_id: str = ""
@@ -93,7 +93,7 @@ class PointVolume(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class RestorePoint(Struct, frozen=True, omit_defaults=True, gc=False):
-    """A stack's data just before a release. The message in releases.proto describes the fields."""
+    """A stack's data just before a release. The message in types.proto describes the fields."""
 
     id: str = ""
     release: int = 0
