@@ -90,8 +90,8 @@ def test_an_update_that_listens_on_loopback_fails_while_the_old_task_serves(rout
 
 def test_a_route_to_the_wrong_port_is_named_until_it_is_corrected(routes: RouteLab, image: str) -> None:
     done = deploy(routes, image, "wrong", "0.0.0.0:80")
-    assert done.returncode == 0
-    assert f"Warning: service wrong_web: {ELSEWHERE}" in done.stderr
+    assert done.returncode == 1
+    assert ELSEWHERE in done.stderr
     assert ELSEWHERE in pyswarm(routes, "why", "wrong_web").stdout
     assert ELSEWHERE in pyswarm(routes, "route", "ls").stderr
     assert ELSEWHERE in pyswarm(routes, "doctor").stdout
