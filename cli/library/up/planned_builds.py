@@ -17,6 +17,8 @@ from pyswarm.cli.library.projects.summary import (
     BuildSummary,
 )
 from pyswarm.cli.library.up.plan import DeployedStack, PlanInputs
+from pyswarm.cli.library.up.published_images import find_published_images
+from pyswarm.cli.settings import Settings
 from pyswarm.common.specs.start_dependencies import reachable
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.spec import ServiceSpec, images_of, mounts_of
@@ -40,14 +42,16 @@ class BuildPlan(Struct, frozen=True, kw_only=True):
     warnings: Sequence[str]
 
 
-async def plan_builds(client: ControlClient, inputs: PlanInputs, specs: Sequence[ServiceSpec]) -> BuildPlan:
+async def plan_builds(
+    settings: Settings, client: ControlClient, inputs: PlanInputs, specs: Sequence[ServiceSpec]
+) -> BuildPlan:
     """Raises SwarmError, OSError."""
     mounts = inputs.translation.mounts
 
     # Data that the user has not yet agreed to upload is not read.
     uploads = _uploads_of(specs, inputs.translation) if inputs.options.upload_data is None else ()
     unread_seeds = _seed_images(specs, uploads)
-    statuses = await _find_statuses(client, inputs, specs, unread_seeds)
+    statuses = await _find_statuses(settings, client, inputs, specs, unread_seeds)
 
     # A command that leaves the deployed services alone must not change the files in their folders either.
     kept_merges: Mapping[str, str] = {}
@@ -91,7 +95,11 @@ def _seed_images(specs: Sequence[ServiceSpec], uploads: Sequence[Upload]) -> set
 
 
 async def _find_statuses(
-    client: ControlClient, inputs: PlanInputs, specs: Sequence[ServiceSpec], unread_seeds: Collection[str]
+    settings: Settings,
+    client: ControlClient,
+    inputs: PlanInputs,
+    specs: Sequence[ServiceSpec],
+    unread_seeds: Collection[str],
 ) -> dict[str, ImageStatus]:
     """Return the status of the images that these services use, and of the project's images that those are based on."""
     options = inputs.options
@@ -110,7 +118,11 @@ async def _find_statuses(
     statuses = {image: status for image, status in statuses.items() if image in needed}
 
     if options.no_build:
-        named = await find_named_images(client, [build for build in dockerfile_builds if build.name in statuses])
+        builds = [build for build in dockerfile_builds if build.name in statuses]
+        named = await find_named_images(client, builds)
+        if options.pull != "never":
+            others = [statuses[build.name] for build in builds if build.name in used and build.name not in named]
+            named |= await find_published_images(settings, client, others, [row.spec for row in inputs.deployed.rows])
         statuses |= {image: dataclasses.replace(statuses[image], reference=named[image]) for image in named}
 
     # `compose run` builds only on request, or if one of its images has never been deployed.

@@ -65,7 +65,7 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
     """Raises SwarmError if the project is invalid, or if the managers would refuse it; and OSError."""
     inputs = await _read_inputs(client, project, options)
     selection = await select_services(client, inputs)
-    builds = await plan_builds(client, inputs, selection.specs)
+    builds = await plan_builds(settings, client, inputs, selection.specs)
     return await _DeployPlanner(settings, client, inputs, selection, builds).plan()
 
 

@@ -2,11 +2,13 @@
 
 import hashlib
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock
 
 import pytest
+from lib.fakes.control import serving
 from lib.fakes.live_manager import LiveManager, live_manager
 from lib.specs.builders import a_node, with_overlay
 from msgspec.structs import replace
@@ -17,11 +19,11 @@ from pyswarm.cli.library.up import attempt, conversion, submission
 from pyswarm.common.rules.node_support.agent_features import TASK_FEATURES
 from pyswarm.common.rules.storage.mount_claims import EXCLUSIVE_MOUNTS
 from pyswarm.manager.store.changes import Update
-from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.model.confinement import Allowance
 from pyswarm.proto.model.spec import mounts_of
 from pyswarm.proto.model.states import TaskState
-from pyswarm.proto.v1 import layers_pb2, runtime_pb2
+from pyswarm.proto.v1 import layers_pb2, runtime_pb2, runtime_pb2_grpc
 from pyswarm.proto.v1 import node_storage_pb2 as pb
 
 pytestmark = pytest.mark.long
@@ -209,6 +211,45 @@ def test_no_build_runs_the_named_image_if_the_cluster_has_it(pyswarm, manager, s
     pyswarm.ok("up", "--no-wait", "--no-build")
     (web,) = manager.snapshot.services()
     assert web.spec.task_template.container_spec.image.partition("@")[0] == runs
+
+
+class Registry(runtime_pb2_grpc.RuntimeServicer):
+    """This node's runtime, whose registries have every image with the tag 2 or `latest`."""
+
+    def __init__(self) -> None:
+        self.asked: list[str] = []
+
+    async def ResolveImage(self, request: Any, _context: Any) -> runtime_pb2.ResolveImageResponse:
+        self.asked.append(request.reference)
+        if not request.reference.endswith((":2", ":latest")):
+            raise NotFound(f"{request.reference} was not found")
+        return runtime_pb2.ResolveImageResponse(digest=f"sha256:{2:064}")
+
+    async def DescribeRemoteImage(self, _request: Any, _context: Any) -> runtime_pb2.RemoteImage:
+        return runtime_pb2.RemoteImage(platforms=["linux/amd64"])
+
+
+@pytest.mark.parametrize(
+    ("image", "is_asked", "runs"),
+    [
+        ("r.test/app:2", True, "r.test/app:2"),
+        ("r.test/app:3", True, "shop_web:latest"),
+        ("r.test/app:latest", False, "shop_web:latest"),
+        ("app:2", False, "shop_web:latest"),
+    ],
+)
+def test_no_build_runs_the_named_image_if_its_registry_has_it(pyswarm, manager, image, is_asked, runs):
+    Path("Dockerfile").write_text("FROM scratch\n")
+    Path("compose.yaml").write_text("services: {web: {build: ., image: 'r.test/app:1'}}")
+    pyswarm.ok("up", "--no-wait")
+
+    Path("compose.yaml").write_text(f"services: {{web: {{build: ., image: '{image}'}}}}")
+    registry = Registry()
+    with serving(pyswarm.paths.runtime_socket, partial(runtime_pb2_grpc.add_RuntimeServicer_to_server, registry)):
+        pyswarm.ok("up", "--no-wait", "--no-build")
+    (web,) = manager.snapshot.services()
+    name, _, digest = web.spec.task_template.container_spec.image.partition("@")
+    assert (name, bool(digest), image in registry.asked) == (runs, True, is_asked)
 
 
 def test_no_build_refuses_different_images_for_one_build(pyswarm, manager, storage):
