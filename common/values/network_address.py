@@ -11,6 +11,14 @@ def derive_ipv6(address: str, *, subnet: str, subnet6: str) -> str:
     return str(IPv6Address(int(IPv4Address(address)) + _subnet_offset(subnet, subnet6)))
 
 
+def underlying_ipv4(address: str, *, subnet: str, subnet6: str) -> str:
+    """Undo `derive_ipv6`. Any other address is returned as it is."""
+    if ":" not in address or not subnet6:
+        return address
+    number = int(IPv6Address(address)) - _subnet_offset(subnet, subnet6)
+    return str(IPv4Address(number)) if 0 <= number < 1 << 32 else address
+
+
 @lru_cache(maxsize=CACHE_SIZE)
 def _subnet_offset(subnet: str, subnet6: str) -> int:
     return int(IPv6Network(subnet6).network_address) - int(IPv4Network(subnet).network_address)

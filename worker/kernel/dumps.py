@@ -15,11 +15,13 @@ from typing import NamedTuple
 
 from pyswarm.worker.kernel import netlink, netlink_socket, nftnetlink
 from pyswarm.worker.kernel.netlink import read_text
-from pyswarm.worker.kernel.nftnetlink import GET_CHAIN, GET_FLOWTABLE, GET_RULE, GET_TABLE
+from pyswarm.worker.kernel.nftnetlink import GET_CHAIN, GET_ELEMENTS, GET_FLOWTABLE, GET_RULE, GET_TABLE
 from pyswarm.worker.kernel.scripts import Table
 
 _TABLE_NAME, _RULE_CHAIN, _CHAIN_NAME, _CHAIN_HOOK = 1, 2, 3, 4
 _TABLE_FLAGS, _TABLE_HANDLE = 2, 4
+_SET_NAME, _SET_ELEMENTS = 2, 3
+_ELEMENT_KEY, _ELEMENT_EXPIRATION, _KEY_VALUE = 1, 5, 1
 
 _SOCKETS, _GET_SOCKETS = 4, 20
 _SOCKETS_REQUEST = struct.Struct("=BBxxI48x")
@@ -43,6 +45,22 @@ def tables(sock: socket.socket | None = None) -> frozenset[Table]:
 def has_flowtables() -> bool:
     """Whether any table has a flowtable, which forwards packets past all later hooks."""
     return bool(_dump_nftables(GET_FLOWTABLE, ""))
+
+
+def expirations(table: Table, name: str, sock: socket.socket) -> dict[bytes, float]:
+    """Return the seconds that each key of a set with a timeout has left; nothing if there is no such set."""
+    criteria = netlink.text(_TABLE_NAME, table.name) + netlink.text(_SET_NAME, name)
+    try:
+        responses = _dump_nftables(GET_ELEMENTS, table.family, criteria, sock=sock)
+    except FileNotFoundError:
+        return {}
+
+    seconds_left = {}
+    for _, response in responses:
+        for element in map(netlink.attributes, netlink.attribute_list(response[_SET_ELEMENTS])):
+            key = netlink.attributes(element[_ELEMENT_KEY])[_KEY_VALUE]
+            seconds_left[key] = int.from_bytes(element.get(_ELEMENT_EXPIRATION, b""), "big") / 1000
+    return seconds_left
 
 
 class RuleCounts:
@@ -107,7 +125,7 @@ def _chains(tables: Collection[Table]) -> dict[tuple[Table, bytes], _Chain]:
 def _dump_nftables(
     kind: int, family: str, criteria: bytes = b"", *, sock: socket.socket | None = None
 ) -> list[tuple[Table, dict[int, bytes]]]:
-    """Return the table and the attributes of each table, chain or rule."""
+    """Return the table and the attributes of each table, chain, rule or batch of elements."""
     request = nftnetlink.message(kind, family, criteria, flags=netlink.DUMP)
     with nullcontext(sock) if sock else netlink_socket.new_socket() as connection:
         responses = map(nftnetlink.read, netlink_socket.dump(connection, request, action="list nftables objects"))

@@ -65,6 +65,15 @@ def attributes(body: bytes, *, until: int = -1) -> dict[int, bytes]:
     return values
 
 
+def attribute_list(body: bytes) -> Iterator[bytes]:
+    """Yield the values of consecutive attributes that all have one type."""
+    offset = 0
+    while offset + 4 <= len(body):
+        length, _ = _read_header(body, offset)
+        yield body[offset + 4 : offset + length]
+        offset += aligned(length) or 4
+
+
 def error_code(body: bytes) -> int:
     """Return the errno in the body of an ERROR message; 0 is an acknowledgement."""
     (negative,) = struct.unpack_from("=i", body)

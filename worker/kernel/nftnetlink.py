@@ -11,7 +11,7 @@ from pyswarm.worker.kernel import netlink
 from pyswarm.worker.kernel.netlink import attribute, nested, text
 from pyswarm.worker.kernel.scripts import Table
 
-GET_TABLE, GET_CHAIN, GET_RULE, GET_GENERATION, GET_FLOWTABLE = 1, 4, 7, 16, 23
+GET_TABLE, GET_CHAIN, GET_RULE, GET_ELEMENTS, GET_GENERATION, GET_FLOWTABLE = 1, 4, 7, 13, 16, 23
 
 _CREATE = 0x400
 _BEGIN, _END, _NFTABLES = 16, 17, 10

@@ -153,7 +153,8 @@ def _ask_probe(host: LabHost, pid: int, status: Mapping[str, str]) -> dict[str, 
 
 def _kernel_objects(host: LabHost) -> dict[str, int]:
     """Links, routes and rules are those of the host's network namespace, and of the one that routes its overlays."""
-    script = "ip -o link | wc -l; { ip -o route show table all; ip rule; } | wc -l; nft list ruleset | wc -l"
+    rules = "nft list ruleset | grep -cv ' expires ' || true"  # without the handshakes of the last seconds
+    script = f"ip -o link | wc -l; {{ ip -o route show table all; ip rule; }} | wc -l; {rules}"
     overlay = host.state / "run/pyswarm/overlay"
     both = f'sh -c "$0"; [ ! -e {overlay} ] || nsenter --net={overlay} sh -c "$0"'
     counts = [int(word) for word in host.run("sh", "-c", both, script).stdout.split()]

@@ -3,7 +3,7 @@
 import select
 import socket
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 import pytest
@@ -23,7 +23,7 @@ from pyswarm.proto.model.network_views import (
 )
 from pyswarm.worker.dns import records
 from pyswarm.worker.kernel import namespaces
-from pyswarm.worker.network.datapath import rounds
+from pyswarm.worker.network.datapath import reachability, rounds
 from pyswarm.worker.network.dns import entries
 from pyswarm.worker.network.model.backend_filter import BackendFilter
 from pyswarm.worker.network.model.container_links import NetworkAddress, NetworkRequest
@@ -112,13 +112,32 @@ class Topology:
         )
         for node in cluster.nodes[1:]:
             node.call(node.networks.publish("task", [("tcp", 8080, 80)]))
+        self.paths = {
+            "virtual IP": (self.client, VIP, 80),
+            "virtual IPv6": (self.client, "fd00:a::f01", 80),
+            "published port": (cluster.outside, "10.9.0.1", 8080),
+        }
         self._tcp = {listen_on_all_addresses(box, 80): n for n, box in enumerate(backends, start=2)}
         self._udp = {box.listen("0.0.0.0", 53, socket.SOCK_DGRAM): n for n, box in enumerate(backends, start=2)}
 
     def all_paths_reach(self, nodes: set[int]) -> bool:
         """Whether 20 connections on each path all succeed, and reach exactly these nodes."""
-        paths = ((self.client, VIP, 80), (self.client, "fd00:a::f01", 80), (self.cluster.outside, "10.9.0.1", 8080))
-        return all(self._nodes_reached(*path) == nodes for path in paths)
+        return all(self._nodes_reached(*path) == nodes for path in self.paths.values())
+
+    def connect_at_once(self, path: str, count: int) -> list[int]:
+        """Open connections without waiting in between, and return the nodes that have accepted them."""
+        client, address, port = self.paths[path]
+        nodes: list[int] = []
+        with ExitStack() as stack:
+            for _ in range(count):
+                connection = stack.enter_context(client.open(address))
+                connection.setblocking(False)
+                connection.connect_ex((address, port))
+            while len(nodes) < count and (ready := select.select(self._tcp, [], [], 10)[0]):
+                for listener in ready:
+                    listener.accept()[0].close()
+                    nodes.append(self._tcp[listener])
+        return nodes
 
     def udp_flow_to(self, node: int) -> socket.socket:
         flows = (self.client.call(VIP, 53, socket.SOCK_DGRAM) for _ in range(40))
@@ -175,6 +194,19 @@ def test_a_loss_in_one_direction_takes_the_backend_out_until_it_ends(
         assert wait_until(lambda: topology.all_paths_reach({3}))
         assert wait_until(lambda: topology.receiver_of(flow) == 3)
         assert [node.networks.conditions() for node in topology.cluster.nodes] == [(), (), ()]
+    assert wait_until(lambda: topology.all_paths_reach({2, 3}))
+
+
+@pytest.mark.kernel
+@pytest.mark.parametrize("path", ["virtual IP", "virtual IPv6", "published port"])
+def test_connections_that_a_dead_node_leaves_unanswered_go_to_another_before_the_rounds_notice(
+    topology: Topology, path: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert wait_until(lambda: topology.all_paths_reach({2, 3}))
+    monkeypatch.setattr(reachability, "MISSES_UNREACHABLE", 1_000_000)
+    monkeypatch.setattr(rounds, "_PROPAGATION_SECONDS", 1_000_000)
+    with _dropping(topology.cluster.nodes[1], ""):
+        assert topology.connect_at_once(path, 30) == [3] * 30
     assert wait_until(lambda: topology.all_paths_reach({2, 3}))
 
 

@@ -21,10 +21,11 @@ from pyswarm.proto.model.network_views import Peer
 from pyswarm.proto.model.networks import DataPath, NetworkTrouble
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.kernel import namespaces
-from pyswarm.worker.network.datapath import findings
+from pyswarm.worker.network.datapath import findings, suspects
 from pyswarm.worker.network.datapath.findings import Fault
+from pyswarm.worker.network.datapath.handshake_watch import HandshakeWatch
 from pyswarm.worker.network.datapath.key_rotation import Heard, key_prefix
-from pyswarm.worker.network.datapath.probes import Note, Probe
+from pyswarm.worker.network.datapath.probes import Kind, Note, Probe
 from pyswarm.worker.network.datapath.reachability import Reachability
 from pyswarm.worker.network.datapath.rounds import Rounds, Verdict, affects_paths, paths_of, tunnels_of
 from pyswarm.worker.network.datapath.taps import Tap, tap
@@ -73,6 +74,11 @@ class DataPathProber:
         self._changing_over: list[Peer] = []
         self._closed: list[Peer] = []
         self._reachability = Reachability()
+        self._handshakes = HandshakeWatch(clock)
+        self._suspects = suspects.Suspects()
+        self._reported_suspects: set[PeerPath] = set()
+        self._has_taps = asyncio.Event()
+        self._report_lock = asyncio.Lock()
         self._unreachable: frozenset[PeerPath] = frozenset()
         self._isolation: tuple[NetworkTrouble, ...] = ()
         self._paths = paths
@@ -105,9 +111,33 @@ class DataPathProber:
 
     async def run(self) -> None:
         """Probe the peers until cancelled. It starts at once, because the mesh avoids a peer until it has answered."""
-        await repair_periodically(
-            self._tick_if_needed, interval_seconds=TICK_SECONDS, part="the data path to other nodes", at_once=True
-        )
+        async with asyncio.TaskGroup() as group:
+            suspects_loop = repair_periodically(
+                self._probe_suspects, interval_seconds=suspects.CHECK_SECONDS, part="unanswered connections"
+            )
+            group.create_task(suspects_loop, name="probe-suspects")
+            await repair_periodically(
+                self._tick_if_needed, interval_seconds=TICK_SECONDS, part="the data path to other nodes", at_once=True
+            )
+
+    async def _probe_suspects(self) -> None:
+        """Return once no connection is unanswered, and no peer is avoided because of one."""
+        while not self._taps:
+            self._has_taps.clear()
+            await self._has_taps.wait()
+        while True:
+            waited_seconds = self._handshakes.read(self._taps, self._views, self._states)
+            candidates = {path for path in (*waited_seconds, *self._suspects.avoided) if self._can_suspect(path)}
+            for path in self._suspects.examine(waited_seconds, among=candidates):
+                self._send(path.tunnel, Probe(Kind.SMALL, self._views.place.number, path.number))
+            if self._suspects.avoided != self._reported_suspects:
+                await self._report_reachability()
+            if not candidates:
+                return
+            await asyncio.sleep(suspects.PROBE_SECONDS)
+
+    def _can_suspect(self, path: PeerPath) -> bool:
+        return self._rounds.has(path) and path.tunnel in self._taps and path not in self._reachability.unreachable
 
     async def _tick_if_needed(self) -> None:
         while not self._tunnels and not self._closed and not self._views.peers:
@@ -138,6 +168,7 @@ class DataPathProber:
         if self._on_reached is not None and self._rounds.reached_in_mesh != self._reached:
             self._reached = frozenset(self._rounds.reached_in_mesh)
             await self._on_reached(self._reached)
+        self._update_isolation()
         await self._report_reachability()
         if self._changing_over:
             await self._advance_changeover()
@@ -192,6 +223,7 @@ class DataPathProber:
                 continue
             if new_tap is not None:
                 self._taps[tunnel] = new_tap
+                self._has_taps.set()
                 loop.add_reader(new_tap.fileno(), self._receive, tunnel)
 
     async def _close_taps(self) -> None:
@@ -228,6 +260,7 @@ class DataPathProber:
             if probe.is_answer:
                 self._rounds.answered(PeerPath(tunnel, probe.sender), probe.kind, self._clock.monotonic())
                 self._reachability.record_answer(PeerPath(tunnel, probe.sender))
+                self._suspects.record_answer(PeerPath(tunnel, probe.sender))
             else:
                 self._rounds.record_peer_probe(PeerPath(tunnel, probe.sender))
                 self._send(tunnel, probe.answer())
@@ -247,7 +280,7 @@ class DataPathProber:
     def _numbers_on_encrypted_paths(self, paths: Iterable[PeerPath]) -> set[int]:
         return {path.number for path in paths if self._rounds.target_of(path).state.sends_encrypted}
 
-    async def _report_reachability(self) -> None:
+    def _update_isolation(self) -> None:
         silent = self._reachability.silent
         # A blocked trial must not take the node out of service.
         probed = [path for path in self._rounds.paths() if not self._is_trial(path)] if silent else []
@@ -260,8 +293,15 @@ class DataPathProber:
                 encrypted_peers=self._numbers_on_encrypted_paths(probed),
             )
         )
-        # A path that loses large or offloaded packets answers small probes, but connections hang on it too.
-        unreachable = frozenset((*self._reachability.unreachable, *self._rounds.faults))
+
+    async def _report_reachability(self) -> None:
+        async with self._report_lock:
+            self._reported_suspects = set(self._suspects.avoided)
+            # A path that loses large or offloaded packets answers small probes, but connections hang on it too.
+            paths = (*self._reachability.unreachable, *self._rounds.faults, *self._reported_suspects)
+            await self._report_unreachable(frozenset(filter(self._rounds.has, paths)))
+
+    async def _report_unreachable(self, unreachable: frozenset[PeerPath]) -> None:
         # On an encrypted path, all networks share the fate of the encrypted tunnel.
         on_encrypted = self._numbers_on_encrypted_paths(path for path in unreachable if path.tunnel is Tunnel.ENCRYPTED)
         unreachable |= {PeerPath(Tunnel.OVERLAY, number) for number in on_encrypted}

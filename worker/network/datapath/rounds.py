@@ -197,7 +197,8 @@ class Rounds:
         if state is None or not state.attempts:
             return
         state.missing.discard(kind)
-        state.small_answers += kind is Kind.SMALL
+        # A suspect gets further small probes, whose answers say nothing about the other kinds.
+        state.small_answers = min(state.small_answers + (kind is Kind.SMALL), state.attempts)
         if state.verdict in (Verdict.PEER_SILENT, Verdict.NO_ANSWERS):
             state.verdict = None
             del self.faults[path]

@@ -8,12 +8,15 @@ import socket
 from collections.abc import Iterator
 from contextlib import ExitStack
 
-from pyswarm.worker.kernel import ethtool
+from pyswarm.worker.kernel import dumps, ethtool, netlink_socket
 from pyswarm.worker.kernel.rtnetlink import Link, RtnetlinkSocket
+from pyswarm.worker.kernel.rtnetlink.wire import read_address
+from pyswarm.worker.kernel.scripts import Table
 from pyswarm.worker.kernel.socket_buffers import enlarge_buffer
 from pyswarm.worker.network.datapath import probes
 from pyswarm.worker.network.datapath.probes import Probe
 from pyswarm.worker.network.datapath.socket_filter import attach_word_filter
+from pyswarm.worker.network.model import handshakes
 
 _PACKET_LEVEL, _WITH_OFFLOAD_HEADER, _IGNORE_OUTGOING = 263, 15, 23
 _ALL_PROTOCOLS = 3
@@ -50,6 +53,7 @@ class Tap:
             self._socket.setblocking(False)
             self.offloads = bool(ethtool.ioctl(self._socket, self.name, ethtool.GET_CHECKSUM_OFFLOAD))
             """Whether checksum offload was on when it was last read or set."""
+            self._netfilter = netlink_socket.new_socket()
             cleanup.pop_all()
 
     def fileno(self) -> int:
@@ -67,6 +71,14 @@ class Tap:
             if (probe := probes.decode(frame)) is not None:
                 yield probe
 
+    def handshake_ages(self, table_name: str, set_name: str) -> dict[str, float]:
+        """Return the age in seconds of each address in a set of model/handshakes.py, in the device's namespace."""
+        return {
+            read_address(key): handshakes.TIMEOUT_SECONDS - seconds_left
+            for family in ("ip", "ip6")
+            for key, seconds_left in dumps.expirations(Table(family, table_name), set_name, self._netfilter).items()
+        }
+
     def offload(self, *, is_on: bool) -> None:
         """Leave checksums to the card, or have the kernel compute them before a packet enters the tunnel. Blocks."""
         ethtool.ioctl(self._socket, self.name, ethtool.SET_CHECKSUM_OFFLOAD, is_on)
@@ -74,3 +86,4 @@ class Tap:
 
     def close(self) -> None:
         self._socket.close()
+        self._netfilter.close()

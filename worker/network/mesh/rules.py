@@ -22,9 +22,10 @@ from pyswarm.worker.network.host.plan import (
     Family,
 )
 from pyswarm.worker.network.mesh import peer_routing
+from pyswarm.worker.network.model import handshakes
 from pyswarm.worker.network.model.tunnel_addressing import tunnel_hardware_address
 
-_NAME = "pyswarm_mesh"
+_NAME = handshakes.MESH_TABLE
 
 EGRESS = Table("netdev", _NAME)
 
@@ -103,6 +104,8 @@ def chains(family: Family, local_node: LocalNode) -> str:
         for when, priority in (("first", -101), ("again", -99))
     )
     return f"""\
+  set {handshakes.ASKED} {{ {handshakes.set_definition(family.address_type)} }}
+  set {handshakes.ANSWERED} {{ {handshakes.set_definition(family.address_type)} }}
 {balancing}\
   chain handed {{
     meta mark set meta mark | {local_node.mark:#x}
@@ -112,6 +115,7 @@ def chains(family: Family, local_node: LocalNode) -> str:
   chain marks {{
     type filter hook prerouting priority -90; policy accept;
     ct status dnat iifname {{ "{BRIDGE}", "{MESH}" }} {was_forwarded} goto handed
+    iifname "{MESH}" {handshakes.answered_rule(ip)}
     iifname "{MESH}" goto dealt_only
   }}
   chain dealt_only {{
@@ -129,6 +133,7 @@ def chains(family: Family, local_node: LocalNode) -> str:
   chain sources {{
     type nat hook postrouting priority 99; policy accept;
     oifname "{MESH}" meta priority set none
+    oifname "{MESH}" {handshakes.asked_rule(ip)}
     oifname "{MESH}" iifname "{BRIDGE}" snat to {source}
     oifname "{MESH}" iifgroup {LOCAL_BRIDGE_GROUP} snat to {source}
     {from_loopback}

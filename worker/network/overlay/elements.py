@@ -4,7 +4,9 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-TABLE: Final = "pyswarm_overlay"
+from pyswarm.worker.network.model import handshakes
+
+TABLE: Final = handshakes.OVERLAY_TABLE
 
 VIPS: Final = "vips"
 """Maps a virtual IP to the chain that draws its slot. A virtual IP without backends is absent.
@@ -33,6 +35,10 @@ BATCH_SIZE = 500
 _SUBNET_SETS = (SAME_SUBNET, PLAIN, ENCRYPTED)
 _BLOCK_HEADER = re.compile(r"^\t(?:set|map|chain|flowtable) (\S+) \{", re.MULTILINE)
 _ELEMENTS = re.compile(r"\t\telements = \{([^}]*)\}\n")
+_HANDSHAKES = re.compile(
+    rf"^(\tset (?:{handshakes.ASKED}|{handshakes.ANSWERED}) \{{\n).*?^\t\}}", re.MULTILINE | re.DOTALL
+)
+"""The sets that the kernel fills. Newer versions of nft also list how many elements they have."""
 
 
 class Listing(NamedTuple):
@@ -49,6 +55,7 @@ def family_of(address: str) -> str:
 
 
 def read(listing: str) -> Listing:
+    listing = _HANDSHAKES.sub(r"\1\t}", listing)
     parts = _BLOCK_HEADER.split(listing)
     elements: Elements = {}
     for name, body in zip(parts[1::2], parts[2::2], strict=True):

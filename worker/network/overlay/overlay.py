@@ -6,6 +6,7 @@ A node's local networks are bridges, and are not routed here: they need the name
 """
 
 import asyncio
+import socket
 from collections.abc import Callable, Collection, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -171,6 +172,7 @@ class Overlay:
     def _flush(self, removed: set[str], lost: set[str]) -> None:
         with closing(namespaces.within(self._path, Conntrack)) as conntrack:
             delete_flows(conntrack, removed.__contains__, is_tcp=False)
+            delete_unanswered(conntrack, removed)
             if lost:
                 delete_flows(conntrack, lost.__contains__, is_tcp=True)
 
@@ -253,8 +255,8 @@ def removed_backends(changes: Iterable[ViewChange]) -> tuple[set[str], set[str]]
     """Return the addresses of removed service endpoints, and the subset of those that were lost.
 
     An endpoint is lost if it was still serving when it was removed, so it has not closed its TCP connections. An
-    unreachable endpoint counts as removed, so that UDP flows move to another backend, but not as lost, because its TCP
-    connections may survive the outage.
+    unreachable endpoint counts as removed, so that UDP flows move to another backend, but not as lost, because its open
+    TCP connections may survive the outage.
     """
     removed: set[str] = set()
     lost: set[str] = set()
@@ -281,3 +283,11 @@ def delete_flows(conntrack: Conntrack, is_removed: Callable[[str], bool], *, is_
     for entry in conntrack.marked(mark, mark):
         if is_removed(entry.backend_address):
             conntrack.delete(entry)
+
+
+def delete_unanswered(conntrack: Conntrack, backends: Collection[str]) -> None:
+    """Delete the TCP connections that these backends have not answered, so that the next SYN picks another one."""
+    for family in {socket.AF_INET6 if ":" in address else socket.AF_INET for address in backends}:
+        for entry in conntrack.entries(0, protocol="tcp", family=family, only_unanswered=True):
+            if entry.backend_address in backends:
+                conntrack.delete(entry)

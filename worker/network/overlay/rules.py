@@ -8,6 +8,7 @@ chains of balancing.py. The chains and their hooks are: `arriving` (prerouting),
 from typing import NamedTuple
 
 from pyswarm.common.values.resolv_conf import EMBEDDED_DNS_ADDRESS
+from pyswarm.worker.network.model import handshakes
 from pyswarm.worker.network.overlay.balancing import balancing_chains
 from pyswarm.worker.network.overlay.elements import (
     BACKENDS,
@@ -55,6 +56,7 @@ def table(family: str) -> str:
         f"map {HAIRPIN}": [f"type {kind} . {kind} : {kind}"],
         f"set {LOCAL_ENDPOINTS}": [f"type {kind}"],
         **{f"set {name}": [f"type {kind} . {kind}", "flags interval"] for name in (SAME_SUBNET, PLAIN, ENCRYPTED)},
+        **{f"set {name}": [handshakes.set_definition(kind)] for name in (handshakes.ASKED, handshakes.ANSWERED)},
         **{f"chain {name}": lines for name, lines in balancing_chains(family).items()},
         **{f"chain {name}": lines for name, lines in _base_chains(family).items()},
     }
@@ -73,8 +75,9 @@ def _base_chains(ip: str) -> dict[str, list[str]]:
     chains = {
         "arriving": [
             "type filter hook prerouting priority -300; policy accept;",
-            # Every rule adds latency, so packets from containers pass only one rule, and packets to containers two.
+            # Every rule adds latency, so packets from containers pass only one rule, and packets to containers three.
             f"{veths} {valid_source} accept",
+            handshakes.answered_rule(ip),
             # Their source is checked in the forward chain, unless they belong to an accepted connection.
             f'iifname "{PLAIN_TUNNEL}" {ip} daddr @{LOCAL_ENDPOINTS} accept',
             drop_foreign,
@@ -100,7 +103,11 @@ def _base_chains(ip: str) -> dict[str, list[str]]:
             reset,
             f"reject with {family.prohibited}",
         ],
-        "returning": ["type nat hook postrouting priority 100; policy accept;", f"snat to {pair} map @{HAIRPIN}"],
+        "returning": [
+            "type nat hook postrouting priority 100; policy accept;",
+            f'oifname != "{VETH_PREFIX}*" {handshakes.asked_rule(ip)}',
+            f"snat to {pair} map @{HAIRPIN}",
+        ],
         "entering": [
             "type filter hook input priority 0; policy drop;",
             'iifname "lo" accept',

@@ -66,7 +66,7 @@ class Tables:
             if digest:
                 log.warning("the overlay's nftables chains were modified or are from another version: replacing them")
             names = {family: elements.read(rules.table(family)).names for family in self._families}
-            listings = self._load(recreate=tuple(f for f in self._families if listings[f].names != names[f]))
+            listings = self._load(recreate=tuple(f for f in self._families if listings[f].names - names[f]))
         return {key: value for listing in listings.values() for key, value in listing.elements.items()}
 
     def _load(self, *, recreate: tuple[str, ...]) -> dict[str, Listing]:

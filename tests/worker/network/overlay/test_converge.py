@@ -8,6 +8,7 @@ from itertools import count
 from pathlib import Path
 
 import pytest
+from lib.network.listings import without_handshakes
 from lib.network.overlay_nodes import TIMEOUT_SECONDS, Box, Node, Nodes, endpoint, observed_source, port_of
 from msgspec.structs import replace
 
@@ -43,7 +44,8 @@ def state_of(node: Node) -> list[str]:
         name = {link.ifindex: link.name for link in links}
         found = [(name.get(each.link), each._replace(link=0)) for each in (*rtnl.routes(), *rtnl.neighbours())]
         shown = [*found, *(link._replace(ifindex=0, has_carrier=False) for link in links)]
-        return sorted([*map(str, shown), *re.split(r"[\n,{}]\s*", nft.run("list ruleset").replace(" }", "}"))])
+        rules = without_handshakes(nft.run("list ruleset"))
+        return sorted([*map(str, shown), *re.split(r"[\n,{}]\s*", rules.replace(" }", "}"))])
 
 
 def test_a_successor_changes_nothing_and_knows_the_attached_containers(nodes: Nodes) -> None:

@@ -6,6 +6,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from lib.network.listings import without_handshakes
 from lib.network.overlay_nodes import NETWORKS, Nodes, endpoint, observed_source, port_of
 from msgspec.structs import replace
 
@@ -80,10 +81,10 @@ def test_the_proxys_node_refuses_new_connections_to_a_task_that_is_not_serving(n
 
 def test_a_restarted_worker_finds_the_rules_in_order(nodes: Nodes) -> None:
     proxy, blog = nodes.begin(PROXY, BLOG, vips=VIPS)
-    before = nodes[2].router.nft("--handle", "list ruleset")
+    before = without_handshakes(nodes[2].router.nft("--handle", "list ruleset"))
     node = nodes.restart(2)
     nodes.run(node.overlay.converge(node.views))
-    assert node.router.nft("--handle", "list ruleset") == before
+    assert without_handshakes(node.router.nft("--handle", "list ruleset")) == before
     assert observed_source(proxy, blog, BLOG.address) == PROXY.address
 
 
