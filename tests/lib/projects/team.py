@@ -177,7 +177,7 @@ class Team:
         if self.deployed != self.checkout(step.member):  # the `up` on the way back must have no edits to merge
             yield from self._up(Up(step.member))
         before, self._revertible = self.snapshot, None
-        commands = _printed_commands(self._ok(step.member, "compose", "down", "-v"), verb="volume restore")
+        commands = _printed_commands(self._ok(step.member, "compose", "down", "-v"), verb="data restore")
         if step.starts_afresh:
             self._ok(step.member, "up", "--empty-data")
             if leftovers := self._take_snapshot().files.items() - self.deployed.files.items():
