@@ -115,9 +115,7 @@ def _end_wait(context: Context, stack: Stack, waiting: Rollout) -> Step | None:
         rotations = [change for payload in payloads for change in payload.changes]
         return _write(snapshot, stack, f"{waiting.number} has begun", rotations)
     if deadline is not None and context.now >= deadline:
-        reason = f"{step_name} was still running after {waiting.options.timeout_seconds:g} s"
-        remedy = f"Raise --wait-timeout. If it hangs, end it with `pyswarm service rm {step_name}`, and deploy again."
-        return _give_up_waiting(context, stack, waiting, ReleaseFailure(reason=reason, remedy=remedy))
+        return _give_up_waiting(context, stack, waiting, _step_timeout(step_name, waiting))
     return None
 
 
@@ -229,12 +227,23 @@ class _Advance:
         if unanswered := self._unanswered(requests):
             return Step(requests=unanswered)
         try:
-            stack, plan, _ = transitions.apply_stage(self._context, self._stack, self._release)
+            stack, plan, changes = transitions.apply_stage(self._context, self._stack, self._release)
             self._authorize(self._snapshot, self._rollout, plan.changes)
         except SwarmError as error:
             failure = ReleaseFailure(reason=error.message, remedy=error.remedy)
             return self._undo_unless_pinned(failure) if self._undoes_failures else self._fail(failure)
+        if step_name := transitions.interrupted_step(self._snapshot, self._stack, changes):
+            return self._await_step(step_name)
         return self._write(stack, f"applies stage {self._status.stage + 1}", plan.changes)
+
+    def _await_step(self, name: str) -> Step:
+        deadline = _deadline(self._stack, self._rollout)
+        if deadline is not None and self._context.now >= deadline:
+            failure = _step_timeout(name, self._rollout)
+            return self._undo_unless_pinned(failure) if self._undoes_failures else self._fail(failure)
+        if self._status.phase == Phase.WAITING:
+            return Step(plan=Plan(recheck_at=deadline))
+        return self._write(transitions.wait_for_step(self._stack, self._rollout.number, name), f"waits for {name}")
 
     def _on_failure(self, failure: ReleaseFailure, judgement: Judgement) -> Step:
         """Before the last stage, any failure is undone: the stack would otherwise stay between two releases."""
@@ -391,6 +400,13 @@ def _write(snapshot: Snapshot, stack: Stack, event: str, changes: Sequence[Chang
 def _deadline(stack: Stack, rollout: Rollout) -> float | None:
     timeout_seconds = rollout.options.timeout_seconds
     return status_of(stack, rollout.number).submitted_at + timeout_seconds if timeout_seconds else None
+
+
+def _step_timeout(name: str, rollout: Rollout) -> ReleaseFailure:
+    return ReleaseFailure(
+        reason=f"{name} was still running after {rollout.options.timeout_seconds:g} s",
+        remedy=f"Raise --wait-timeout. If it hangs, end it with `pyswarm service rm {name}`, and deploy again.",
+    )
 
 
 def _abort_failure(rollout: Rollout) -> ReleaseFailure:

@@ -26,7 +26,6 @@ from pyswarm.manager.core.releases.history import (
     has_same_content,
     require_release,
     status_of,
-    with_status,
     without_old_releases,
     write_stack,
 )
@@ -148,8 +147,7 @@ def submit(context: Context, draft: Draft, author: Author) -> Submission:
     changes: Sequence[Change] = [change for step in draft.payloads for change in step.changes]
     applied: Sequence[StackChange] = ()
     if step := transitions.running_step(snapshot, stack, draft.changes):
-        note = f"for the one-time step {step} (if that hangs, end it with `pyswarm service rm {step}`)"
-        stack = with_status(stack, number, note=note)
+        stack = transitions.wait_for_step(stack, number, step)
     else:
         stack = transitions.begin(context, stack, release, draft.changes)
         if not transitions.requests_before_stage(snapshot, stack, release):

@@ -104,6 +104,21 @@ def running_step(snapshot: Snapshot, stack: Stack, changes: Sequence[StackChange
     return next((s.spec.name for s in services if s.spec.name in steps and is_running(snapshot, s)), "")
 
 
+def interrupted_step(snapshot: Snapshot, stack: Stack, changes: Sequence[StackChange]) -> str:
+    """Return a running step that a stage with these changes would replace, or "".
+
+    A superseded release may have written one that had yet to start when the present release began.
+    """
+    assert stack.baseline is not None
+    steps = _changed_names(changes).intersection(former.name for former in stack.baseline.services if former.is_step)
+    return next((name for name in sorted(steps) if is_running(snapshot, snapshot.service_by_name(name))), "")
+
+
+def wait_for_step(stack: Stack, number: int, step: str) -> Stack:
+    note = f"for the one-time step {step} (if that hangs, end it with `pyswarm service rm {step}`)"
+    return with_status(stack, number, phase=Phase.WAITING.value, note=note)
+
+
 def begin(context: Context, stack: Stack, release: Release, changes: Sequence[StackChange]) -> Stack:
     """Make the waiting release the one under way, without applying anything. `changes` are those of all of it."""
     rollout, states = stack.waiting, context.states(stack.id)
@@ -206,6 +221,7 @@ def apply_stage(
         rollout.number,
         phase=Phase.VERIFYING.value if is_last else Phase.APPLYING.value,
         stage=status.stage + 1,
+        note="",
     )
     return _with_overwritten_changes(snapshot, stack, plan), plan, changes
 
@@ -312,6 +328,8 @@ def finish(context: Context, stack: Stack, phase: Phase, **fields: object) -> St
     number = _rollout(stack).number
     has_failed_as_it_stands = phase is Phase.FAILED and status_of(stack, number).phase != Phase.UNDOING
     keeps_baseline = has_failed_as_it_stands and not _has_rolled_back(stack)
+    if status_of(stack, number).phase == Phase.WAITING:
+        stack = with_status(stack, number, note="")
     completed = tuple(sorted(name for name, state in context.states(stack.id).items() if state.has_completed))
     stack = replace(stack, rollout=None, baseline=stack.baseline if keeps_baseline else None)
     return with_status(

@@ -454,3 +454,19 @@ def test_the_history_keeps_a_change_by_hand_that_a_failure_action_has_taken_back
     world.change_by_hand(with_container(world.service("shop_web").spec, env=("POOL=50",)))
     (changed,) = world.finish().changed_by_hand
     assert (env_of(world), changed.name, changed.changes[0].field) == ((), "shop_web", "env POOL")
+
+
+@pytest.mark.parametrize(("timeout_seconds", "phase"), [(0.0, "succeeded"), (30.0, "undone")])
+def test_a_later_stage_waits_for_a_step_that_has_begun_only_after_it_was_superseded(
+    world, monkeypatch, timeout_seconds, phase
+):
+    monkeypatch.setattr("lib.worlds.world.WORK_SECONDS", 60.0)
+    world.submit(project(db=1, migrate=2, web=2))
+    world.submit(project(db=3, migrate=3, web=3), timeout_seconds=timeout_seconds)
+    world.lead_for(20)
+    (task,) = world.running("shop_migrate")
+    assert (phases(world), "migrate:2" in world.images()) == (["superseded", "waiting"], True)
+
+    assert world.finish().phase == phase
+    world.run_for(60)
+    assert world.snapshot.task(task.id).state is TaskState.COMPLETE
