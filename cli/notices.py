@@ -18,7 +18,7 @@ class Listener:
     """The texts may quote users, nodes and registries: a subclass escapes them for its medium."""
 
     def warning(self, problem: Problem) -> None:
-        warnings.warn(SwarmWarning(escape_text(problem.message), remedy=escape_text(problem.remedy)), stacklevel=3)
+        warnings.warn(warning_of(problem), stacklevel=3)
 
     def note(self, text: str) -> None:
         import logging  # no command needs it
@@ -56,6 +56,10 @@ def warn_each(problems: Iterable[Problem | str]) -> None:
 def note(text: str) -> None:
     """Report something that needs no action, such as what a wait is waiting for."""
     current_listener().note(text)
+
+
+def warning_of(problem: Problem) -> SwarmWarning:
+    return SwarmWarning(escape_text(problem.message), remedy=escape_text(problem.remedy))
 
 
 def current_listener() -> Listener:

@@ -28,7 +28,7 @@ code, remedy) and rebuilds the same class on the other side, so that the CLI can
 
 import re
 from enum import StrEnum
-from typing import ClassVar, Final, NamedTuple
+from typing import ClassVar, Final, NamedTuple, Self
 
 RESET_MANAGER_REMEDY: Final = "On another manager: `pyswarm node demote` and then `pyswarm node promote` this node."
 """The remedy for a manager with an unusable certificate or state: demotion discards both."""
@@ -76,6 +76,27 @@ class Reason(StrEnum):
     WRONG_PLATFORM = "wrong-platform"
 
 
+class Option(NamedTuple):
+    """An option that a remedy advises, by its flag. `value` is an example or a placeholder."""
+
+    flag: str
+    value: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.flag} {self.value}" if self.value else self.flag
+
+
+class Remedy(str):
+    """A remedy that advises options. Its text names their flags; another interface words `parts` in its own terms."""
+
+    parts: tuple[str | Option, ...]
+
+    def __new__(cls, *parts: str | Option) -> Self:
+        remedy = super().__new__(cls, "".join(map(str, parts)))
+        remedy.parts = tuple(each for part in parts for each in (part.parts if isinstance(part, Remedy) else (part,)))
+        return remedy
+
+
 class SwarmError(Exception):
     """`code` is stable and machine-readable; `remedy` is one sentence on what the operator should do."""
 
@@ -87,12 +108,21 @@ class SwarmError(Exception):
     subject: str = ""
     """The object that was not found, as `KIND NAME`, if a request can name several."""
 
+    _remedy_parts: tuple[str | Option, ...] = ()
+
     def __init__(self, message: str, *, remedy: str | None = None, reason: str = "") -> None:
         self.message = without_credentials(message)
         super().__init__(self.message)
         self.reason = reason
+        if isinstance(remedy, Remedy):
+            self._remedy_parts = remedy.parts
         if remedy is not None:
-            self.remedy = remedy
+            self.remedy = str(remedy)  # it may be stored, and msgspec encodes no subclass of str
+
+    @property
+    def remedy_parts(self) -> tuple[str | Option, ...]:
+        """The parts of its `Remedy`, unless `remedy` has been replaced since, as when names are hidden from a user."""
+        return self._remedy_parts if Remedy(*self._remedy_parts) == self.remedy else (self.remedy,)
 
     def __str__(self) -> str:
         return f"{self.message}\n{self.remedy}" if self.remedy else self.message

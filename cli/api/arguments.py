@@ -1,9 +1,44 @@
-"""Types and checks for the arguments of the client's methods."""
+"""Types and checks for the arguments of the client's methods, and their names in remedies."""
 
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import Final
+
+from pyswarm.proto.errors import Option, SwarmError
 
 FilePath = str | os.PathLike[str]
+
+_LIST_ARGUMENTS: Final = {"--profile": "profiles", "--env-file": "env_files"}
+_SWITCHES: Final = ("--force", "--recursive", "--remove-orphans", "--take-over")
+
+
+@contextmanager
+def naming_arguments() -> Iterator[None]:
+    """Word the options in the remedy of an error that leaves the block as arguments."""
+    try:
+        yield
+    except SwarmError as error:
+        error.remedy = "".join(_argument(part) if isinstance(part, Option) else part for part in error.remedy_parts)
+        raise
+
+
+def _argument(option: Option) -> str:
+    if option.flag == "--dry-run":
+        return "plan()"
+    if name := _LIST_ARGUMENTS.get(option.flag):
+        return f'{name}=["{option.value}"]' if option.value else name
+
+    name = option.flag.removeprefix("--").replace("-", "_")
+    if option.flag in _SWITCHES:
+        return f"{name}=True"
+    return f'{name}="{option.value}"' if option.value else name
+
+
+def require_paths(values: Sequence[FilePath], example: str) -> tuple[str, ...]:
+    if isinstance(values, str | os.PathLike):
+        raise TypeError(f"expected a list, not {type(values).__name__}: write {example}")
+    return tuple(os.fspath(path) for path in values)
 
 
 def require_strings(values: Sequence[object], example: str) -> None:

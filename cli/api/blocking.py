@@ -5,6 +5,7 @@ import concurrent.futures
 import functools
 import math
 import threading
+import warnings
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import contextmanager
@@ -13,9 +14,10 @@ from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
 from pyswarm.cli.api.client import Client, open_client, settings_for
 from pyswarm.cli.api.loop_thread import Call, loop_thread
+from pyswarm.cli.notices import Listener, listening, warning_of
 from pyswarm.cli.settings import Settings
 from pyswarm.common.clock import SYSTEM_CLOCK
-from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.errors import FailedPrecondition, Problem
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -31,10 +33,29 @@ def connect(context: str | None = None) -> "BlockingClient":
     return BlockingClient(settings_for(context))
 
 
+class _WarningCollector(Listener):
+    def __init__(self) -> None:
+        self.problems: list[Problem] = []
+
+    def warning(self, problem: Problem) -> None:
+        self.problems.append(problem)
+
+
 def _blocking(method: Callable[Concatenate[Client, P], Awaitable[T]]) -> Callable[Concatenate["BlockingClient", P], T]:
     @functools.wraps(method)
     def call(self: "BlockingClient", /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return self._session.run(lambda: method(self._session.client, *args, **kwargs))
+        collector = _WarningCollector()
+
+        async def run() -> T:
+            with listening(collector):
+                return await method(self._session.client, *args, **kwargs)
+
+        # Here a warning has the caller's line, and a filter that makes it an error cannot interrupt the operation.
+        try:
+            return self._session.run(run)
+        finally:
+            for problem in collector.problems:
+                warnings.warn(warning_of(problem), stacklevel=2)
 
     return call
 
@@ -82,11 +103,18 @@ class BlockingClient:
 
     up = _blocking(Client.up)
     plan = _blocking(Client.plan)
+    down = _blocking(Client.down)
     build = _blocking(Client.build)
     deploy = _blocking(Client.deploy)
     rollback_stack = _blocking(Client.rollback_stack)
     promote = _blocking(Client.promote)
     history = _blocking(Client.history)
+    diff = _blocking(Client.diff)
+    plan_rollback = _blocking(Client.plan_rollback)
+    wait_for_release = _blocking(Client.wait_for_release)
+    abort_release = _blocking(Client.abort_release)
+    lock_stack = _blocking(Client.lock_stack)
+    unlock_stack = _blocking(Client.unlock_stack)
     remove_stack = _blocking(Client.remove_stack)
 
     services = _blocking(Client.services)
@@ -95,6 +123,7 @@ class BlockingClient:
     update_service = _blocking(Client.update_service)
     restart_service = _blocking(Client.restart_service)
     remove_service = _blocking(Client.remove_service)
+    rollback_service = _blocking(Client.rollback_service)
     scale = _blocking(Client.scale)
     wait = _blocking(Client.wait)
     tasks = _blocking(Client.tasks)
@@ -112,6 +141,13 @@ class BlockingClient:
     stack_volumes = _blocking(Client.stack_volumes)
     remove_stack_volumes = _blocking(Client.remove_stack_volumes)
 
+    backup_volume = _blocking(Client.backup_volume)
+    volume_backups = _blocking(Client.volume_backups)
+    verify_volume = _blocking(Client.verify_volume)
+    restore_volume = _blocking(Client.restore_volume)
+    saved_data = _blocking(Client.saved_data)
+    backup_cluster = _blocking(Client.backup_cluster)
+
     secrets = _blocking(Client.secrets)
     create_secret = _blocking(Client.create_secret)
     remove_secret = _blocking(Client.remove_secret)
@@ -123,6 +159,7 @@ class BlockingClient:
     nodes = _blocking(Client.nodes)
     node = _blocking(Client.node)
     label_node = _blocking(Client.label_node)
+    plan_drain = _blocking(Client.plan_drain)
     drain_node = _blocking(Client.drain_node)
     activate_node = _blocking(Client.activate_node)
     promote_node = _blocking(Client.promote_node)

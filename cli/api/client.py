@@ -1,7 +1,7 @@
 """The asyncio client for Python programs. `blocking.py` offers the same methods without asyncio.
 
-`Client` adds to `ControlClient` the operations that take several calls. They run the commands' own code, so they make
-the same checks and print the same warnings on standard error. They print nothing on standard output.
+`Client` adds to `ControlClient` the operations that take several calls. They present `cli/library`, as the commands
+do, so they make the same checks. Their warnings go to the module `warnings`. They print nothing.
 """
 
 import asyncio
@@ -9,16 +9,18 @@ import os
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Final, Literal
 
 from msgspec.structs import replace
 
 from pyswarm.cli import notices
 from pyswarm.cli.api.arguments import FilePath, require_booleans, require_strings, string_mapping
+from pyswarm.cli.api.backups import BackupClient
+from pyswarm.cli.api.connection import ClosableChannel, require_open
 from pyswarm.cli.api.execution import ExecResult, execute
-from pyswarm.cli.api.projects import ProjectSource, load, removes_orphans, up_without_questions
-from pyswarm.cli.api.remedies import DEPLOY_FLAGS, PROMOTE_FLAGS, naming_arguments
+from pyswarm.cli.api.projects import ProjectSource, down_without_questions, load, removes_orphans, up_without_questions
 from pyswarm.cli.api.resources import ResourceClient
+from pyswarm.cli.api.stacks import StackClient
 from pyswarm.cli.client import control, event_following
 from pyswarm.cli.client.nodes.requirements import unmet_needs
 from pyswarm.cli.client.relay import RelayClient
@@ -28,17 +30,14 @@ from pyswarm.cli.library.progress import NO_PROGRESS
 from pyswarm.cli.library.projects.building.builds import ImageBuild
 from pyswarm.cli.library.projects.images import build_images, find_images
 from pyswarm.cli.library.projects.summary import Summary
-from pyswarm.cli.library.services.changes import plan_scale
+from pyswarm.cli.library.services.changes import plan_rollback, plan_scale
 from pyswarm.cli.library.services.image_pinning import pin_images
-from pyswarm.cli.library.stacks.deploy import submit_stack
-from pyswarm.cli.library.stacks.inputs import Inputs
-from pyswarm.cli.library.stacks.request import read_request
+from pyswarm.cli.library.up.down import DownResult, Removal
 from pyswarm.cli.library.up.plan import UpOptions
 from pyswarm.cli.library.up.result import UpResult
-from pyswarm.cli.library.waits.releases import routed_services, wait_for_success
-from pyswarm.cli.library.waits.routes import report_routes, wait_until_served
+from pyswarm.cli.library.volumes.kept_warnings import warning_about_kept_files
 from pyswarm.cli.library.waits.services import prepare_goal, wait_for_goals
-from pyswarm.cli.records import ServiceRow, StackChange, StackResult
+from pyswarm.cli.records import ServiceRow
 from pyswarm.cli.settings import Settings, select_settings
 from pyswarm.common.clients.image_pinning import ALWAYS
 from pyswarm.common.clock import SYSTEM_CLOCK
@@ -46,7 +45,6 @@ from pyswarm.common.concurrency.timeouts import wait_shielded
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.printable import escape_text
 from pyswarm.common.rules.convergence.model import Goal
-from pyswarm.common.rules.releases import StackHistory
 from pyswarm.common.rules.tasks.log_deduplication import split_into_lines
 from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, OutcomeUnknown, SwarmError, Unavailable
@@ -58,7 +56,6 @@ from pyswarm.proto.v1.logs_pb2 import LogMessage, LogOptions
 from pyswarm.proto.v1.runtime_pb2 import ExecConfig
 
 _FAILED_JOB_LINES: Final = 20
-_ROUTE_WAIT_SECONDS: Final = 60.0
 
 
 @asynccontextmanager
@@ -77,48 +74,27 @@ def settings_for(context: str | None) -> Settings:
 @asynccontextmanager
 async def open_client(settings: Settings) -> AsyncIterator["Client"]:
     async with control.connect(settings) as client:
-        channel = _ClosableChannel(client.channel)
+        channel = ClosableChannel(client.channel)
         try:
             yield Client(channel, settings)
         finally:
             channel.is_closed = True
 
 
-class _ClosableChannel:
-    """Refuses calls after the client's block. The closed channel's own errors do not name the mistake."""
-
-    def __init__(self, channel: Any) -> None:
-        self._channel = channel
-        self.is_closed = False
-
-    def __getattr__(self, name: str) -> Any:
-        _require_open(self)
-        return getattr(self._channel, name)
-
-
-def _require_open(channel: Any) -> None:
-    if isinstance(channel, _ClosableChannel) and channel.is_closed:
-        raise FailedPrecondition(
-            "the client is closed", remedy="Use it only inside its `async with pyswarm.connect_async()` block."
-        )
-
-
-class Client(ResourceClient):
+class Client(StackClient, BackupClient, ResourceClient):
     """Made by `connect`. A wait raises FailedPrecondition with the reason if a service does not converge."""
-
-    def __init__(self, channel: Any, settings: Settings) -> None:
-        super().__init__(channel)
-        self._settings = settings
 
     async def up(
         self,
         project: ProjectSource = ".",
-        *,
+        *more_files: FilePath,
         name: str = "",
         services: Sequence[str] = (),
         profiles: Sequence[str] = (),
         env_files: Sequence[FilePath] = (),
         build: bool = False,
+        pull: Literal["always", "missing", "never"] | None = None,
+        take_over: bool = False,
         remove_orphans: bool | None = None,
         upload_data: bool | None = None,
         prefer_local: bool | None = None,
@@ -129,22 +105,28 @@ class Client(ResourceClient):
     ) -> UpResult:
         """Build and deploy a Compose project, as `pyswarm up` does. `project` is a folder, a file, or a dict.
 
+        A file may be followed by `more_files`, which are merged into it as with several `-f`.
         Raises FailedPrecondition if a service fails, and wherever the command would ask a question.
         """
-        _require_open(self.channel)  # `up` opens its own connection
+        require_open(self.channel)  # `up` opens its own connection
         require_booleans(
+            take_over=take_over,
             remove_orphans=remove_orphans,
             upload_data=upload_data,
             prefer_local=prefer_local,
             discard_writes=discard_writes,
             overwrite_hand_changes=overwrite_hand_changes,
         )
+        if pull not in (None, "always", "missing", "never"):
+            raise InvalidArgument("invalid value for pull", remedy='Pass "always", "missing" or "never", or omit it.')
         if timeout is not None and not timeout > 0:
             raise InvalidArgument(f"the timeout must be positive, not {timeout}", remedy="Omit it for no limit.")
-        loaded = load(project, name=name, services=services, profiles=profiles, env_files=env_files)
+        loaded = load(project, more_files, name=name, services=services, profiles=profiles, env_files=env_files)
         options = UpOptions(
             services=services,
             build=build,
+            pull=pull or "",
+            take_over=take_over,
             remove_orphans=removes_orphans(loaded, remove_orphans),
             upload_data=upload_data,
             accepts_moves=upload_data is False,
@@ -159,7 +141,7 @@ class Client(ResourceClient):
     async def plan(
         self,
         project: ProjectSource = ".",
-        *,
+        *more_files: FilePath,
         name: str = "",
         services: Sequence[str] = (),
         profiles: Sequence[str] = (),
@@ -167,10 +149,49 @@ class Client(ResourceClient):
         remove_orphans: bool | None = None,
     ) -> Summary:
         """Return what `up` would do, and change nothing."""
-        _require_open(self.channel)
-        loaded = load(project, name=name, services=services, profiles=profiles, env_files=env_files)
+        require_open(self.channel)
+        loaded = load(project, more_files, name=name, services=services, profiles=profiles, env_files=env_files)
         options = UpOptions(services=services, remove_orphans=removes_orphans(loaded, remove_orphans), dry_run=True)
         return (await up_without_questions(self._settings, loaded, options)).summary
+
+    async def down(
+        self,
+        project: ProjectSource | None = None,
+        *more_files: FilePath,
+        name: str | None = None,
+        services: Sequence[str] = (),
+        profiles: Sequence[str] = (),
+        env_files: Sequence[FilePath] = (),
+        volumes: bool = False,
+        images: bool = False,
+        discard_writes: bool = False,
+    ) -> DownResult:
+        """Remove a project's services and networks, as `pyswarm down` does, and wait until their tasks have ended.
+
+        Its data stays unless `volumes` is set. A `name` without a project selects that whole stack, and reads no file.
+        """
+        require_booleans(volumes=volumes, images=images, discard_writes=discard_writes)
+        require_strings(services, 'services=["web"]')
+        if name == "":  # an unset variable must not select the current folder's project
+            raise InvalidArgument("the name must not be empty", remedy="Omit it to use the project's own.")
+        name = name or ""
+
+        loaded = None
+        if project is not None or not name or profiles or env_files:
+            source = os.curdir if project is None else project
+            loaded = load(source, more_files, name=name, services=services, profiles=profiles, env_files=env_files)
+
+        removal = Removal(
+            stack=name if loaded is None else loaded.name,
+            project=loaded,
+            keys=services,
+            is_named=bool(name),
+            folders=volumes,
+            volumes=volumes,
+            images=images,
+            discard_writes=discard_writes or volumes,
+        )
+        return await down_without_questions(self, removal)
 
     async def build(
         self,
@@ -199,57 +220,6 @@ class Client(ResourceClient):
         references = await build_images(self._settings, self, statuses, pull=pull, no_cache=no_cache)
         return references[build.name]
 
-    async def deploy(
-        self,
-        stack: str,
-        file: FilePath,
-        *more_files: FilePath,
-        env_files: Sequence[FilePath] = (),
-        prune: bool = False,
-        wait: bool = True,
-    ) -> list[StackChange]:
-        """Deploy Compose files or Kubernetes manifests, as `pyswarm stack deploy` does."""
-        require_booleans(prune=prune)
-        if isinstance(env_files, str | os.PathLike):
-            raise TypeError(f'expected a list, not {type(env_files).__name__}: write env_files=[".env"]')
-        inputs = Inputs([os.fspath(path) for path in (file, *more_files)], [os.fspath(path) for path in env_files])
-        with naming_arguments(DEPLOY_FLAGS):
-            request = read_request(inputs, stack, None)
-            result = await submit_stack(self._settings, self, request, prune=prune, resolve=ALWAYS, with_logins=False)
-        return await self._changes_of(stack, result, wait=wait)
-
-    async def rollback_stack(self, name: str, *, to: int = 0, wait: bool = False) -> list[StackChange]:
-        """Return a stack to an earlier release, as `pyswarm stack rollback` does."""
-        require_booleans(wait=wait)
-        result = await self.releases.rollback(name, to=to)
-        notices.warn_each(result.warnings)
-        return await self._changes_of(name, result, wait=wait)
-
-    async def promote(
-        self, source: str, target: str, *, release: int = 0, overwrite_hand_changes: bool = False, wait: bool = True
-    ) -> list[StackChange]:
-        """Deploy the images of one stack's release to another, as `pyswarm stack promote` does."""
-        require_booleans(overwrite_hand_changes=overwrite_hand_changes, wait=wait)
-        with naming_arguments(PROMOTE_FLAGS):
-            result = await self.releases.promote(
-                source, target, release=release, reverts_hand_changes=overwrite_hand_changes
-            )
-        notices.warn_each(result.warnings)
-        return await self._changes_of(target, result, wait=wait)
-
-    async def history(self, stack: str) -> StackHistory:
-        """Return a stack's releases, its changes by hand and its lock."""
-        return await self.releases.history(stack)
-
-    async def _changes_of(self, stack: str, result: StackResult, *, wait: bool) -> list[StackChange]:
-        if wait:
-            await wait_for_success(self, stack, result, NO_PROGRESS)
-            # The command only warns of an unserved route, which a program would not notice.
-            if routed := await routed_services(self, stack, result):
-                overview = await wait_until_served(self, routed, NO_PROGRESS, timeout_seconds=_ROUTE_WAIT_SECONDS)
-                report_routes(overview, NO_PROGRESS)
-        return list(result.changes)
-
     async def services(self, names: Sequence[str] = (), *, stack: str = "", one_offs: bool = False) -> list[ServiceRow]:
         """Return the named services, those of a stack, or by default all."""
         require_strings(names, 'services(["shop_web"]) or services(stack="shop")')
@@ -264,6 +234,15 @@ class Client(ResourceClient):
         goal = (await plan.submit(self, will_wait=wait)).goal
         if wait:
             await wait_for_goals(self, [replace(goal, accepts_paused_update=True)], NO_PROGRESS)
+
+    async def rollback_service(self, service: str, *, wait: bool = True) -> None:
+        """Return a service to its previous spec, as `pyswarm service rollback` does."""
+        plan = await plan_rollback(self, service)
+        notices.warn_each(plan.warnings)
+        async with warning_about_kept_files(self, [plan.service] if wait else ()):
+            submitted = await plan.submit(self, will_wait=wait)
+            if wait:
+                await wait_for_goals(self, [submitted.goal], NO_PROGRESS, routed=submitted.routed)
 
     async def wait(self, service: str, *more_services: str) -> None:
         """Wait until the services have converged: all their tasks run, or as jobs have completed."""

@@ -1,4 +1,4 @@
-"""Run `pyswarm up` for a program: the project may be a dict, and each of the command's questions becomes an error."""
+"""Run `up` and `down` for a program: the project may be a dict, and each question becomes an error."""
 
 import json
 import os
@@ -7,15 +7,17 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from pyswarm.cli.api.arguments import FilePath, require_strings
-from pyswarm.cli.api.remedies import UP_FLAGS, naming_arguments
+from pyswarm.cli.api.arguments import FilePath, naming_arguments, require_paths, require_strings
+from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.compose.conventions.model import Project
 from pyswarm.cli.compose.loader.limits import DEPTH_MAX, VALUES_MAX
+from pyswarm.cli.library.progress import NO_PROGRESS
 from pyswarm.cli.library.projects.discovery import STDIN, compose_file_above
 from pyswarm.cli.library.projects.loading import ProjectOptions, load_project
 from pyswarm.cli.library.projects.selection import is_switched_on
 from pyswarm.cli.library.projects.summary import Summary
 from pyswarm.cli.library.up.attempt import Questions, attempt_up, describe_uploads
+from pyswarm.cli.library.up.down import DownResult, Removal, plan_down, take_down
 from pyswarm.cli.library.up.plan import UpOptions
 from pyswarm.cli.library.up.progress import NO_UP_PROGRESS
 from pyswarm.cli.library.up.result import UpResult
@@ -28,16 +30,22 @@ ProjectSource = FilePath | Mapping[str, Any]
 """A project's folder, its Compose file, or the content of one."""
 
 
-@naming_arguments(UP_FLAGS)
+@naming_arguments()
 def load(
-    source: ProjectSource, *, name: str, services: Sequence[str], profiles: Sequence[str], env_files: Sequence[FilePath]
+    source: ProjectSource,
+    more_files: Sequence[FilePath] = (),
+    *,
+    name: str,
+    services: Sequence[str],
+    profiles: Sequence[str],
+    env_files: Sequence[FilePath],
 ) -> Project:
     """Raises InvalidArgument, InvalidStackFile."""
     require_strings(services, 'services=["web"]')
     require_strings(profiles, 'profiles=["debug"]')
-    env_paths = env_files if isinstance(env_files, str) else [os.fspath(path) for path in env_files]
-    require_strings(env_paths, 'env_files=["prod.env"]')
-    options = ProjectOptions(name=name, services=tuple(services), profiles=tuple(profiles), env_files=tuple(env_paths))
+    env_paths = require_paths(env_files, 'env_files=["prod.env"]')
+    more_paths = tuple(map(os.fspath, more_files))
+    options = ProjectOptions(name=name, services=tuple(services), profiles=tuple(profiles), env_files=env_paths)
 
     if isinstance(source, Mapping):
         # The default would be the current folder's name, and so replace the stack of that folder's own project.
@@ -45,13 +53,17 @@ def load(
             raise InvalidArgument("a project that is a dict needs a name", remedy='Add one, as in name="shop".')
         _check_size(source)
         text = json.dumps(source, indent=1, ensure_ascii=False, default=_json_value)
-        return load_project(replace(options, files=(STDIN,), stdin_text=text))
+        return load_project(replace(options, files=(STDIN, *more_paths), stdin_text=text))
 
     path = os.fspath(source)
     if not os.path.exists(path):
         raise InvalidArgument(f'no such file or folder: "{path}"', remedy="Give a project's folder or Compose file.")
     if not os.path.isdir(path):
-        return load_project(replace(options, files=(path,)))
+        return load_project(replace(options, files=(path, *more_paths)))
+    if more_paths:
+        raise InvalidArgument(
+            f'"{path}" is a folder, and cannot be merged with files', remedy="Name its Compose file, then the others."
+        )
     if os.path.normpath(path) == os.curdir:
         return load_project(options)  # as the command does, in a subfolder too
 
@@ -95,7 +107,7 @@ async def up_without_questions(settings: Settings, project: Project, options: Up
     """Raises the error with which the command would exit."""
     previous: Summary | None = None
     while True:
-        with naming_arguments(UP_FLAGS):
+        with naming_arguments():
             result = await attempt_up(settings, project, options, NO_UP_PROGRESS, previous=previous)
         if isinstance(result, UpResult):
             break
@@ -103,9 +115,18 @@ async def up_without_questions(settings: Settings, project: Project, options: Up
         previous = result.summary  # without a question, the plan was outdated and is made again
 
     if result.error is not None:
-        with naming_arguments(UP_FLAGS):
+        with naming_arguments():
             raise result.error
     return result
+
+
+async def down_without_questions(client: ControlClient, removal: Removal) -> DownResult:
+    with naming_arguments():
+        plan = await plan_down(client, removal)
+    if plan.losses:
+        remedy = "Nothing was changed. Pass discard_writes=True to accept that."
+        raise FailedPrecondition(describe_loss(plan.losses), remedy=remedy)
+    return await take_down(client, plan, NO_PROGRESS)
 
 
 def _refuse_questions(questions: Questions) -> None:

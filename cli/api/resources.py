@@ -6,8 +6,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from pyswarm.cli import notices
-from pyswarm.cli.api.arguments import require_strings, string_mapping
-from pyswarm.cli.api.remedies import REMOVE_NODE_FLAGS, naming_arguments
+from pyswarm.cli.api.arguments import naming_arguments, require_booleans, require_strings, string_mapping
 from pyswarm.cli.client.control import ControlClient, require_name
 from pyswarm.cli.client.networking.networks import NetworksClient
 from pyswarm.cli.client.storage import stack_volumes
@@ -15,7 +14,7 @@ from pyswarm.cli.client.storage.stack_volumes import StackVolume
 from pyswarm.cli.client.storage.volume_lookup import no_such_cluster_volume
 from pyswarm.cli.client.storage.volumes import VolumesClient
 from pyswarm.cli.flags.networks import parse_subnets
-from pyswarm.cli.library.nodes.changes import change_node, remove_node, wait_for_role
+from pyswarm.cli.library.nodes.changes import NodeChange, change_node, plan_availability, remove_node, wait_for_role
 from pyswarm.cli.library.waits.tasks import wait_until_drained
 from pyswarm.common.validation.secrets_configs import validate_payload
 from pyswarm.proto.errors import FailedPrecondition
@@ -149,6 +148,10 @@ class ResourceClient(ControlClient):
         if wait:
             await wait_until_drained(self, node.id, notify=notices.note)
 
+    async def plan_drain(self, name: str) -> NodeChange:
+        """Return what `drain_node` would cost, and change nothing. It `is_risky` if a service would stay down."""
+        return await plan_availability(self, name, Availability.DRAIN)
+
     async def activate_node(self, name: str) -> None:
         await change_node(self, name, lambda spec: replace(spec, availability=Availability.ACTIVE))
 
@@ -162,7 +165,8 @@ class ResourceClient(ControlClient):
 
     async def remove_node(self, node_id: str, *, force: bool = False) -> None:
         """Remove the node with this name or id. Without `force`, it must have left or be down."""
-        with naming_arguments(REMOVE_NODE_FLAGS):
+        require_booleans(force=force)
+        with naming_arguments():
             await remove_node(self, node_id, force=force)
 
     async def _set_role(self, name: str, role: Role) -> None:

@@ -11,7 +11,7 @@ from itertools import islice
 
 from msgspec import Struct
 
-from pyswarm.proto.errors import InvalidArgument, InvalidStackFile
+from pyswarm.proto.errors import InvalidArgument, InvalidStackFile, Remedy
 
 EXPANDED_CHARACTERS_MAX = 16 * 1024**2
 """How much a file may grow by expanding aliases. The same limit applies separately to variables."""
@@ -82,5 +82,6 @@ def raise_together(errors: Iterable[InvalidStackFile]) -> None:
     """Raise the errors as one, a line each, so that the user need not fix them one run at a time."""
     reported = list(islice(errors, ERRORS_MAX))
     if reported:
-        remedies = dict.fromkeys(error.remedy for error in reported if error.remedy)
-        raise InvalidStackFile("\n".join(item.message for item in reported), remedy="\n".join(remedies))
+        remedies = dict.fromkeys(error.remedy_parts for error in reported if error.remedy)
+        parts = [part for remedy in remedies for part in ("\n", *remedy)]
+        raise InvalidStackFile("\n".join(item.message for item in reported), remedy=Remedy(*parts[1:]))

@@ -26,12 +26,12 @@ from pyswarm.cli.compose.document import (
     raise_together,
 )
 from pyswarm.cli.compose.file_warnings import Warnings
-from pyswarm.proto.errors import InvalidStackFile
+from pyswarm.proto.errors import InvalidStackFile, Option, Remedy
 
 _NAME = re.compile(r"[_a-zA-Z][_a-zA-Z0-9]*")
 _PLAIN_DOLLAR = re.compile(r"\$(?![$_a-zA-Z{])")
 _REMEDY = "Write ${NAME}, ${NAME:-default} or ${NAME:?message}; write $$ for a literal dollar sign."
-_UNSET_REMEDY = "Set it in the environment, or in a file: --env-file .env."
+_UNSET_REMEDY = Remedy("Set it in the environment, or in a file: ", Option("--env-file", ".env"), ".")
 _NESTING_MAX = 16
 
 

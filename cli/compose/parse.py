@@ -34,7 +34,7 @@ from pyswarm.common.specs.affinity import with_stack_name
 from pyswarm.common.validation.companions import companion_problems
 from pyswarm.common.validation.specs import service_problems
 from pyswarm.common.values.object_name import NAME_CHARACTERS_MAX, NAME_REMEDY, is_object_name, stack_service_name
-from pyswarm.proto.errors import InvalidArgument, InvalidStackFile
+from pyswarm.proto.errors import InvalidArgument, InvalidStackFile, Option, Remedy
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.spec import ServiceSpec
 
@@ -173,8 +173,10 @@ def _with_unset_hint(error: InvalidStackFile, interpolation: Interpolation) -> I
     names = ", ".join(sorted({name for name, _ in interpolation.unset}))
     if not names:
         return error
-    hint = f"Variables without a value: {names}. Set them, or load them from a file: --env-file .env."
-    return InvalidStackFile(error.message, remedy=f"{error.remedy}\n{hint}")
+    hint = f"Variables without a value: {names}. Set them, or load them from a file: "
+    return InvalidStackFile(
+        error.message, remedy=Remedy(*error.remedy_parts, "\n", hint, Option("--env-file", ".env"), ".")
+    )
 
 
 def merged_text(

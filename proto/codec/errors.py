@@ -7,9 +7,12 @@ from a newer peer becomes the base class of its status.
 """
 
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from functools import cache
 from itertools import accumulate, takewhile
 from typing import Final
+
+import msgspec
 
 from pyswarm.proto.errors import (
     UPGRADE_REMEDY,
@@ -19,10 +22,12 @@ from pyswarm.proto.errors import (
     InvalidArgument,
     NotFound,
     NotLeader,
+    Option,
     OutcomeUnknown,
     OutOfSequence,
     PermissionDenied,
     Reason,
+    Remedy,
     ResourceExhausted,
     SwarmError,
     Unavailable,
@@ -30,6 +35,7 @@ from pyswarm.proto.errors import (
 
 CODE_KEY: Final = "pyswarm-code"
 REMEDY_KEY: Final = "pyswarm-remedy-bin"
+REMEDY_PARTS_KEY: Final = "pyswarm-remedy-parts-bin"
 REASON_KEY: Final = "pyswarm-reason"
 SUBJECT_KEY: Final = "pyswarm-subject-bin"
 LEADER_KEY: Final = "pyswarm-leader"
@@ -69,6 +75,7 @@ _CLASS_OF_STATUS: Final[Mapping[int, type[SwarmError]]] = {
 
 MESSAGE_BYTES_MAX: Final = 4000
 REMEDY_BYTES_MAX: Final = 2000
+PARTS_BYTES_MAX: Final = 400
 SUBJECT_BYTES_MAX: Final = 300
 """Limits on the encoded sizes. All metadata of a response must stay below gRPC's 8 KiB, or the status is lost at
 random. Percent-encoding triples each non-ASCII byte of a message, and base64 makes a remedy a third larger.
@@ -81,6 +88,9 @@ def to_status(error: SwarmError) -> tuple[int, str, tuple[tuple[str, str | bytes
     metadata: list[tuple[str, str | bytes]] = [(CODE_KEY, error.code)]
     if error.remedy:
         metadata.append((REMEDY_KEY, _shorten(error.remedy, REMEDY_BYTES_MAX).encode()))
+    has_options = any(isinstance(part, Option) for part in error.remedy_parts)
+    if has_options and len(parts := msgspec.json.encode(error.remedy_parts)) <= PARTS_BYTES_MAX:
+        metadata.append((REMEDY_PARTS_KEY, parts))
     if error.reason:
         metadata.append((REASON_KEY, str(error.reason)))
     if error.subject:
@@ -96,6 +106,9 @@ def from_status(code: int, details: str, metadata: Mapping[str, str | bytes]) ->
     message = details or f"the peer answered with status {code} and no message"
     # Prefer the peer's remedy; without one, the class's default applies.
     remedy = _text(metadata[REMEDY_KEY]) if REMEDY_KEY in metadata else None
+    if REMEDY_PARTS_KEY in metadata:
+        with suppress(msgspec.DecodeError):  # parts of a kind that only a later version knows: the text says the same
+            remedy = Remedy(*msgspec.json.decode(metadata[REMEDY_PARTS_KEY], type=list[str | Option]))
     if issubclass(cls, NotLeader):
         return cls(message, leader=_text(metadata.get(LEADER_KEY, "")), remedy=remedy)
     error = cls(message, remedy=remedy)

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock, Mock
 
@@ -11,24 +12,34 @@ from lib.fakes.live_manager import LiveManager, live_manager
 from lib.specs.builders import a_node, with_overlay
 
 from pyswarm.cli.api import Client, connect
-from pyswarm.cli.api.remedies import UP_FLAGS, naming_arguments
+from pyswarm.cli.api.arguments import naming_arguments
 from pyswarm.cli.client.networking.routes import RoutesClient
+from pyswarm.cli.client.storage import stack_volumes
+from pyswarm.cli.library.services.changes import plan_scale
+from pyswarm.cli.library.up.written_files import Writes
 from pyswarm.cli.records import StackResult
 from pyswarm.cli.view.services.routes import RouteOverview, RouteReport
+from pyswarm.common.backup.backup_file import BackupReader, parse_key
 from pyswarm.proto.errors import (
     FailedPrecondition,
     InvalidArgument,
     NoLeader,
+    NotFound,
+    Option,
     OutcomeUnknown,
+    OutOfSequence,
+    Remedy,
     SwarmWarning,
     Unavailable,
 )
 from pyswarm.proto.model.networks import NetworkSpec
+from pyswarm.proto.model.releases import Phase
 from pyswarm.proto.model.routes import Route
 from pyswarm.proto.model.spec import SecretSpec, ServiceSpec
-from pyswarm.proto.model.states import RestartCondition
+from pyswarm.proto.model.states import Availability, RestartCondition
+from pyswarm.proto.v1 import node_storage_pb2
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore:failed to look up the platforms")]
 
 IMAGE = f"localhost/web@sha256:{'0' * 64}"
 
@@ -36,6 +47,11 @@ IMAGE = f"localhost/web@sha256:{'0' * 64}"
 @pytest.fixture
 def manager(pyswarm: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[LiveManager]:
     monkeypatch.setenv("PYSWARM_ROOT", str(pyswarm.paths.root))
+    without_volumes = SimpleNamespace(
+        ListStackVolumes=AsyncMock(return_value=node_storage_pb2.ListStackVolumesResponse()),
+        GetImageVolumes=AsyncMock(return_value=node_storage_pb2.GetImageVolumesResponse(volumes={})),
+    )
+    monkeypatch.setattr(stack_volumes, "_stub", lambda _client: without_volumes)
     with live_manager(pyswarm.paths.manager_socket) as live:
         live.add(with_overlay(a_node("n1")))
         yield live
@@ -190,9 +206,9 @@ async def test_a_deploy_fails_if_its_route_is_not_served(
 ) -> None:
     overview = RouteOverview((RouteReport(Route("shop.test"), "", "s_a", is_pending=True),), proxy_problem="no image")
     monkeypatch.setattr(RoutesClient, "routes", AsyncMock(return_value=overview))
-    monkeypatch.setattr("pyswarm.cli.api.client.submit_stack", AsyncMock(return_value=StackResult((), (), 0)))
-    monkeypatch.setattr("pyswarm.cli.api.client.routed_services", AsyncMock(return_value={"s_a"}))
-    monkeypatch.setattr("pyswarm.cli.api.client._ROUTE_WAIT_SECONDS", 0)
+    monkeypatch.setattr("pyswarm.cli.api.stacks.submit_stack", AsyncMock(return_value=StackResult((), (), 0)))
+    monkeypatch.setattr("pyswarm.cli.api.stacks.routed_services", AsyncMock(return_value={"s_a"}))
+    monkeypatch.setattr("pyswarm.cli.api.stacks._ROUTE_WAIT_SECONDS", 0)
     (tmp_path / "a").write_text(f"services: {{a: {{image: '{IMAGE}'}}}}")
     await client.deploy("s", tmp_path / "a", wait=False)
     with pytest.raises(FailedPrecondition, match=r"does not serve .*shop\.test.*no image"):
@@ -215,31 +231,130 @@ async def test_a_payload_is_rotated_to_a_string(client: Client) -> None:
     assert b"new" in [config.spec.data for config in await client.configs()]
 
 
-async def test_a_remedy_names_the_methods_argument_and_not_the_flag(
-    client: Client, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_remedy_names_the_methods_argument_and_not_the_flag(client: Client) -> None:
     with pytest.raises(FailedPrecondition, match=r"remove it with force=True\."):
         await client.remove_node("n1")
 
-    refusal = FailedPrecondition("no active service", remedy="Activate one with --profile NAME.")
-    monkeypatch.setattr("pyswarm.cli.api.projects.attempt_up", AsyncMock(side_effect=refusal))
-    with pytest.raises(FailedPrecondition, match=r'Activate one with profiles=\["NAME"\]\.'):
-        await client.plan({"name": "s", "services": {"web": {"image": IMAGE}}})
+    with pytest.raises(InvalidArgument, match=r'Activate one with profiles=\["NAME"\] or'):
+        await client.plan({"name": "s", "services": {"web": {"image": IMAGE, "profiles": ["debug"]}}})
+    with pytest.raises(InvalidArgument, match=r'in a file: env_files=\[".env"\]'):
+        await client.plan({"name": "s", "services": {"web": {"image": "${NO_SUCH_VARIABLE:?}"}}})
 
 
 @pytest.mark.parametrize(
-    ("remedy", "expected"),
+    ("option", "expected"),
     [
-        ("If it only needs more time, raise --wait-timeout.", "If it only needs more time, raise timeout."),
-        ("Add `--remove-orphans`; with `--dry-run`, it shows", "Add `remove_orphans=True`; with `plan()`, it shows"),
-        ("Deploy beside it with `--name OTHER`.", 'Deploy beside it with `name="OTHER"`.'),
-        ("Set it in a file: --env-file .env.", 'Set it in a file: env_files=[".env"].'),
-        ("Choose another with --name, or", "Choose another with name, or"),
-        ("`--take-over` replaces them.", "`pyswarm up --take-over` replaces them."),
-        ("Run `pyswarm up --dry-run`, or --name-x.", "Run `pyswarm up --dry-run`, or --name-x."),
+        (Option("--remove-orphans"), "remove_orphans=True"),
+        (Option("--dry-run"), "plan()"),
+        (Option("--name", "OTHER"), 'name="OTHER"'),
+        (Option("--name"), "name"),
+        (Option("--env-file", "a b.env"), 'env_files=["a b.env"]'),
     ],
 )
-def test_flags_become_arguments_except_in_commands(remedy: str, expected: str) -> None:
-    with pytest.raises(InvalidArgument) as failure, naming_arguments(UP_FLAGS):
-        raise InvalidArgument("failed", remedy=remedy)
-    assert failure.value.remedy == expected
+def test_options_become_arguments_and_the_text_around_them_stays(option: Option, expected: str) -> None:
+    with pytest.raises(InvalidArgument) as failure, naming_arguments():
+        raise InvalidArgument("failed", remedy=Remedy("Run `pyswarm up --name x`, or add ", option))
+    assert failure.value.remedy == f"Run `pyswarm up --name x`, or add {expected}"
+
+
+async def test_several_compose_files_are_merged_and_taken_down(client: Client, tmp_path: Path) -> None:
+    base, override = tmp_path / "compose.yaml", tmp_path / "production.yaml"
+    base.write_text(f"name: shop\nservices: {{web: {{image: '{IMAGE}'}}, db: {{image: '{IMAGE}'}}}}")
+    override.write_text("services: {web: {deploy: {replicas: 3}}}")
+
+    await client.up(base, override, wait=False)
+    assert (await client.service("shop_web")).spec.mode.replicated.replicas == 3
+    with pytest.raises(InvalidArgument, match="is a folder, and cannot be merged"):
+        await client.plan(tmp_path, override)
+
+    assert (await client.down(base, override, services=["db"])).services == ["shop_db"]
+    assert (await client.down(name="shop")).services == ["shop_web"]
+    assert await client.services() == []
+
+
+async def test_down_takes_neither_an_empty_name_nor_a_string_as_consent(client: Client) -> None:
+    with pytest.raises(InvalidArgument, match="name must not be empty"):
+        await client.down(name="", volumes=True)
+    with pytest.raises(TypeError, match="volumes must be True or False"):
+        await client.down(name="shop", volumes="false")
+
+
+async def test_down_refuses_to_discard_written_files_unasked(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    await client.up(project_of(IMAGE), wait=False)
+    monkeypatch.setattr(
+        "pyswarm.cli.library.up.down.describe_writes", AsyncMock(return_value=Writes(["web.1 wrote /a"]))
+    )
+
+    with pytest.raises(FailedPrecondition, match=r"web.1 wrote /a\n.*discard_writes=True"):
+        await client.down(name="s")
+    assert len(await client.services()) == 1
+
+    await client.down(name="s", discard_writes=True)
+    assert await client.services() == []
+
+
+def project_of(image: str) -> dict[str, Any]:
+    quick = {"update_config": {"monitor": "0s"}, "rollback_config": {"monitor": "0s"}}
+    return {"name": "s", "services": {"web": {"image": image, "deploy": quick}}}
+
+
+async def test_a_release_is_compared_aborted_and_awaited(client: Client, manager: LiveManager) -> None:
+    stuck = IMAGE.replace("web", "stuck")
+    manager.stuck.add(stuck)
+    await client.up(project_of(IMAGE), wait=False)
+    assert (await client.wait_for_release("s")).number == 1
+
+    await client.up(project_of(stuck), wait=False)
+    assert [(each.name, each.action) for each in await client.diff("s", 1, 2)] == [("s_web", "changed")]
+
+    assert (await client.abort_release("s")).phase == Phase.UNDONE
+    with pytest.raises(FailedPrecondition, match="release 2 of stack s"):
+        await client.wait_for_release("s")
+    with pytest.raises(NotFound, match="has no release 9"):
+        await client.wait_for_release("s", 9)
+
+
+async def test_a_locked_stack_refuses_deploys_with_the_reason(client: Client) -> None:
+    await client.up(project_of(IMAGE), wait=False)
+    await client.lock_stack("s", "incident 7")
+    with pytest.raises(FailedPrecondition, match="incident 7"):
+        await client.up(project_of(IMAGE.replace("web", "new")), wait=False)
+
+    await client.unlock_stack("s")
+    assert (await client.history("s")).lock is None
+
+
+async def test_a_prediction_is_a_value_and_its_warnings_come_with_the_change(
+    client: Client, manager: LiveManager, capsys: pytest.CaptureFixture[str]
+) -> None:
+    await client.up(project_of(IMAGE))
+
+    plan = await client.plan_drain("n1")
+    assert plan.is_risky
+    assert "Not all of them can move" in plan.effect
+    assert (await client.node("n1")).spec.availability is Availability.ACTIVE
+
+    with pytest.warns(SwarmWarning, match="service s_web stays down") as caught:
+        await client.drain_node("n1", wait=False)
+    assert [each.message.message for each in caught] == [warning.message for warning in plan.warnings]
+    assert capsys.readouterr() == ("", "")
+
+
+async def test_a_service_is_rolled_back_and_an_outdated_plan_changes_nothing(client: Client) -> None:
+    await client.up(project_of(IMAGE))
+    outdated = await plan_scale(client, "s_web", 5)
+    await client.scale("s_web", 2, wait=False)
+
+    with pytest.raises(OutOfSequence):
+        await outdated.apply(client)
+    await client.rollback_service("s_web", wait=False)
+    assert (await client.service("s_web")).spec.mode.replicated.replicas == 1
+
+
+async def test_the_cluster_state_is_backed_up_with_a_new_key(client: Client, tmp_path: Path) -> None:
+    file, key_file = tmp_path / "backup", tmp_path / "key"
+    await client.backup_cluster(file, key_file=key_file)
+    BackupReader(file, parse_key(key_file.read_text())).__exit__()
+
+    with pytest.raises(InvalidArgument, match="is the key file"):
+        await client.backup_cluster(key_file, key_file=key_file)

@@ -6,6 +6,7 @@ import signal
 import subprocess
 import sys
 import threading
+import warnings
 from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from itertools import islice
@@ -18,12 +19,12 @@ from lib.fakes.live_manager import LiveManager, live_manager
 from lib.specs.builders import a_node, with_overlay
 
 from pyswarm import AsyncClient, Client, connect, start_lab
+from pyswarm.cli import notices
 from pyswarm.cli.api import ClusterEvent, blocking
 from pyswarm.cli.api.loop_thread import Call
 from pyswarm.cli.api.projects import load
-from pyswarm.cli.api.resources import ResourceClient
 from pyswarm.cli.library.progress import Progress
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, Unavailable
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmWarning, Unavailable
 from pyswarm.proto.model.states import Availability
 from pyswarm.proto.v1.logs_pb2 import LogMessage
 from pyswarm.proto.v1.types_pb2 import LogLines
@@ -54,8 +55,9 @@ def test_importing_the_package_loads_no_other_module() -> None:
 
 
 def test_both_clients_have_the_same_methods() -> None:
-    names = {name for part in (AsyncClient, ResourceClient) for name in vars(part) if not name.startswith("_")}
-    assert {"up", "drain_node"} <= names
+    parts = [part for part in AsyncClient.__mro__ if part.__module__.startswith("pyswarm.cli.api.")]
+    names = {name for part in parts for name in vars(part) if not name.startswith("_")}
+    assert {"up", "drain_node", "lock_stack", "backup_volume"} <= names
     for name in names:
         assert inspect.unwrap(getattr(Client, name)) is getattr(AsyncClient, name)
 
@@ -226,3 +228,23 @@ def test_closing_the_client_ends_a_call_that_is_just_starting(client: Client, mo
     monkeypatch.setattr(blocking, "Call", start_and_close)
     with pytest.raises(FailedPrecondition, match="closed"), client.timeout(3):
         client.nodes()
+
+
+def test_a_warning_has_the_callers_line_and_as_an_error_does_not_interrupt_the_call(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    finished = []
+
+    async def lock(*_: object) -> None:
+        notices.warn("a release goes on\x1b[2J", remedy="Abort it.")
+        finished.append(True)
+
+    monkeypatch.setattr("pyswarm.cli.library.stacks.releases.lock", lock)
+    with pytest.warns(SwarmWarning) as caught:
+        client.lock_stack("s", "incident")
+    assert (caught[0].filename, caught[0].message.remedy) == (__file__, "Abort it.")
+    assert "\x1b" not in str(caught[0].message)
+
+    with warnings.catch_warnings(action="error", category=SwarmWarning), pytest.raises(SwarmWarning):
+        client.lock_stack("s", "incident")
+    assert finished == [True, True]

@@ -4,9 +4,8 @@
 """
 
 import asyncio
-import os
 import tempfile
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
@@ -17,22 +16,26 @@ from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.local.daemon import ensure_running
 from pyswarm.cli.client.local.local_only import require_inside_node, require_local_node
 from pyswarm.cli.client.local.supervisor import ask
-from pyswarm.cli.client.run import run
+from pyswarm.cli.client.run import run, run_with
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import address_options, echo_stderr, echo_warnings
 from pyswarm.cli.flags.ca import external_ca_option
 from pyswarm.cli.flags.ca_files import restored_ca_options
-from pyswarm.cli.input_files import decode_token, read_bytes
+from pyswarm.cli.input_files import read_bytes
+from pyswarm.cli.library.cluster_backup import (
+    SMALL_FILE_BYTES_MAX,
+    canonical_key,
+    prepare_backup,
+    read_key,
+    write_backup,
+)
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.cluster.after_restore import missing_images_step, paused_automation_text
 from pyswarm.cli.view.cluster.membership import restored, stranded_volumes_text
 from pyswarm.cli.view.volumes.backup_targets import steps_after_restore
-from pyswarm.common.atomic_file import sync_directory
-from pyswarm.common.backup.backup_file import KEY_PREFIX, BackupWriter, new_key, parse_key
 from pyswarm.common.backup.cluster_repository import ClusterRepository
 from pyswarm.common.backup.image_repository import has_image, newest_whole_backup
-from pyswarm.common.backup.metadata import BackupMetadata
 from pyswarm.common.backup.missing_images import SavedImages, ServiceWithoutImages
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.node.addresses import listen_address, machine_addresses
@@ -42,11 +45,9 @@ from pyswarm.common.node.manager_ports import split_port_flags
 from pyswarm.common.restic.output import ResticSnapshot
 from pyswarm.common.restic.repository import check_target_url, parse_credentials
 from pyswarm.common.values.human import ago, size
-from pyswarm.proto.errors import InvalidArgument, SwarmError
+from pyswarm.proto.errors import SwarmError
 
 RESTORE_TIMEOUT_SECONDS = 120.0
-SMALL_FILE_BYTES_MAX = 64 * 1024
-"""The size limit for key files and credentials files."""
 
 
 @click.command(cls=Command, help="Back up the cluster state to an encrypted FILE. The cluster keeps running.")
@@ -58,15 +59,7 @@ SMALL_FILE_BYTES_MAX = 64 * 1024
 @click.argument("file", metavar="FILE")
 @pass_settings
 def backup(settings: Settings, key_file: str | None, file: str) -> None:
-    # The file is replaced: follow symbolic links, and never replace a device or the key file.
-    path = Path(file).resolve()
-    if file == "-" or (path.exists() and not path.is_file()):
-        raise InvalidArgument(f"{file} is not a regular file", remedy="Specify the path of the backup file.")
-    if key_file is not None and path == Path(key_file).resolve():
-        raise InvalidArgument(
-            f"{file} is the key file and would be overwritten", remedy="Specify a different path for the backup."
-        )
-    key = new_key() if key_file is None else load_or_create_key(Path(key_file).absolute())
+    path, key = prepare_backup(file, key_file)
 
     def print_key() -> None:
         if key_file is None:
@@ -74,64 +67,8 @@ def backup(settings: Settings, key_file: str | None, file: str) -> None:
                 f"\n    {key}\n\nStore this key separately from the file: the backup cannot be restored without it.\n"
             )
 
-    written, metadata = run(_backup(settings, path, parse_key(key), print_key))
+    written, metadata = run_with(connect(settings), lambda client: write_backup(client, path, key, print_key))
     click.echo(f"Wrote {file}: {size(written)}, version {metadata.version} of cluster {metadata.cluster_id}.")
-
-
-async def _backup(
-    settings: Settings, path: Path, key: bytes, print_key: Callable[[], None]
-) -> tuple[int, BackupMetadata]:
-    """Write the backup. The key is printed before an older backup is replaced, so a usable backup always exists."""
-    async with connect(settings) as client:
-        stream = client.backup()
-        metadata = await anext(stream)
-        assert isinstance(metadata, BackupMetadata), "the metadata comes first"
-        writer = await asyncio.to_thread(BackupWriter, path, key, metadata)
-        try:
-            async for chunk in stream:
-                assert isinstance(chunk, bytes), "the metadata comes once"
-                await asyncio.to_thread(writer.add, chunk)
-            print_key()
-            return await asyncio.to_thread(writer.finish), metadata
-        except BaseException:
-            writer.abort()
-            raise
-
-
-def load_or_create_key(path: Path) -> str:
-    """Return the key in a file. A new key is created if needed, and synced to disk before it is used."""
-    try:
-        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-    except FileExistsError:
-        return _read_key(path)
-    key = new_key()
-    try:
-        with os.fdopen(descriptor, "w") as file:
-            file.write(key + "\n")
-            file.flush()
-            os.fsync(file.fileno())
-    except BaseException:
-        path.unlink()  # on a full disk, an empty file would be taken for the key the next time
-        raise
-    sync_directory(path.parent)
-    return key
-
-
-def _read_key(path: Path) -> str:
-    return canonical_key(decode_token(read_bytes(str(path), max_bytes=SMALL_FILE_BYTES_MAX)), source=str(path))
-
-
-def canonical_key(text: str, *, source: str) -> str:
-    """Return the key in the exact form that `new_key` produces. Raises InvalidArgument.
-
-    `parse_key` ignores case, but the passwords of a target's repositories are derived from the key's text.
-    """
-    try:
-        parse_key(text)
-    except InvalidArgument as error:
-        cause = "is empty" if not text.strip() else "must be one line with the whole key and nothing else"
-        raise InvalidArgument(f"{error.message}: {source} {cause}", remedy=error.remedy) from None
-    return KEY_PREFIX + text.strip().removeprefix(KEY_PREFIX).rstrip("=").lower()
 
 
 def prompt_for_key() -> str:
@@ -171,7 +108,7 @@ def restore(
     require_local_node(settings)
     if file is not None:
         Path(file).absolute().open("rb").close()  # fail early if it cannot be read
-    key = prompt_for_key() if key_file == "-" else _read_key(Path(key_file).absolute())
+    key = prompt_for_key() if key_file == "-" else read_key(Path(key_file).absolute())
     local_addresses = machine_addresses()
     advertise_addr, listen_addr, ports = split_port_flags(advertise_addr, listen_addr, raft_port, local_addresses)
     options = {

@@ -15,14 +15,12 @@ from pyswarm.cli.commands.stacks.plan import echo_changes, echo_stack_plan
 from pyswarm.cli.flags.waiting import wait_options, wait_timeout_option
 from pyswarm.cli.library.stacks import releases
 from pyswarm.cli.library.volumes.kept_warnings import warning_about_kept_files
-from pyswarm.cli.library.waits.releases import follow_release, wait_for_end
+from pyswarm.cli.library.waits.releases import follow_release, release_number, wait_for_end
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.services.releases import RELEASE_COLUMNS, diff_lines, release_row
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.printable import escape_line
 from pyswarm.common.rules.releases import describe_hand_changes, describe_lock, describe_release
-from pyswarm.proto.errors import NotFound
-from pyswarm.proto.model.releases import Phase
 
 _NUMBER = click.IntRange(min=1, max=2**63 - 1)
 
@@ -137,13 +135,9 @@ def promote(
 def wait(settings: Settings, quiet: bool, name: str, number: int | None) -> None:
     async def follow() -> None:
         async with connect(settings) as client:
-            numbers = [status.number for status in (await client.releases.history(name)).releases]
-            if not numbers or number not in (None, *numbers):
-                message = f"stack {name} has no release {number or ''}".rstrip()
-                raise NotFound(message, remedy=f"`pyswarm stack history {name}` lists those that are kept.")
-
+            awaited = await release_number(client, name, number or 0)
             async with background_wait():
-                status = await wait_for_end(client, name, number or numbers[-1], TerminalProgress(quiet=quiet))
+                status = await wait_for_end(client, name, awaited, TerminalProgress(quiet=quiet))
             if error := error_of(name, status):
                 raise error
             click.echo(escape_line(f"The {describe_release(name, status)}."))
@@ -167,11 +161,7 @@ def abort(settings: Settings, detach: bool, quiet: bool, name: str, number: int 
             if detach:
                 return
             async with background_wait():
-                status = await wait_for_end(client, name, aborted, TerminalProgress(quiet=quiet))
-
-            has_failed_undo = status.phase == Phase.FAILED and status.stage and status.note
-            if has_failed_undo and (error := error_of(name, status)):
-                raise error
+                status = await releases.wait_until_aborted(client, name, aborted, TerminalProgress(quiet=quiet))
             click.echo(escape_line(f"The {describe_release(name, status)}. {status.note}".rstrip()))
 
     run_and_follow(abort_and_follow(), status_command=f"pyswarm stack wait {name}")

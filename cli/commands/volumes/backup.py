@@ -1,6 +1,7 @@
 """`pyswarm volume backup`, `verify`, `update` and `forget`: make backups, and set their schedule and retention."""
 
 from collections.abc import Sequence
+from functools import partial
 
 import click
 
@@ -15,6 +16,7 @@ from pyswarm.cli.commands.volumes.operations import (
     target_option,
 )
 from pyswarm.cli.flags.cluster_volumes import OPTION_FLAGS, parse_cluster_options
+from pyswarm.cli.library.volumes.backups import start_backup
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.volumes.operations import LIVE_WARNING
 from pyswarm.common.specs.storage.backup_labels import OFF
@@ -36,9 +38,7 @@ from pyswarm.proto.errors import InvalidArgument
 @click.argument("name", metavar="VOLUME")
 @pass_settings
 def backup(settings: Settings, target: str, live: bool, node: str, detach: bool, name: str) -> None:
-    if live:
-        echo_warnings([LIVE_WARNING])
-    run_operation(settings, lambda client: client.backup(name, node=node, target=target, is_live=live), detach=detach)
+    run_operation(settings, partial(start_backup, name=name, node=node, target=target, is_live=live), detach=detach)
 
 
 @click.command(

@@ -5,6 +5,7 @@ Phases and hints go to standard error. Standard output has the result, or with `
 
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import product
 from typing import TypeVar
 
@@ -15,9 +16,10 @@ from pyswarm.cli.client.storage.volumes import VolumesClient, connect_volumes
 from pyswarm.cli.commands.following import WaitTimedOut, wait_limit
 from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.flags.waiting import wait_options
-from pyswarm.cli.progress.volume_operation import OperationFollower
+from pyswarm.cli.library.volumes import backups
+from pyswarm.cli.library.waits.volume_operations import OperationFollower
 from pyswarm.cli.settings import Settings
-from pyswarm.cli.view.volumes.managed_volumes import VolumeReport, select_volume
+from pyswarm.cli.view.volumes.managed_volumes import VolumeReport
 from pyswarm.cli.view.volumes.operations import describe_operation, operation_error, result_lines, retained_copy_lines
 from pyswarm.common.printable import escape_line
 from pyswarm.proto.errors import SwarmError
@@ -40,18 +42,7 @@ def call(settings: Settings, request: Callable[[VolumesClient], Awaitable[T]]) -
 
 
 def find_volume(settings: Settings, name: str, *, node: str, copy_id: str = "") -> VolumeReport:
-    """Return the managers' record of the volume, with all its backups. Raises NotFound, InvalidArgument.
-
-    Without `node`, the id of a retained copy chooses among the volumes of several nodes.
-    """
-
-    async def find(client: VolumesClient) -> VolumeReport:
-        reports = await client.reports(name, with_backups=True)
-        if copy_id and not node:
-            reports = [r for r in reports if any(copy.id.startswith(copy_id) for copy in r.volume.copies)] or reports
-        return select_volume(reports, name, node=await client.resolve_self(node))
-
-    return call(settings, find)
+    return call(settings, partial(backups.find_volume, name=name, node=node, copy_id=copy_id))
 
 
 def run_operation(

@@ -3,6 +3,7 @@
 import asyncio
 from collections import deque
 from contextlib import nullcontext
+from functools import partial
 from typing import Final
 
 import click
@@ -21,17 +22,17 @@ from pyswarm.cli.commands.volumes.operations import (
     echo_result,
     echo_retained_copies,
     echo_started,
-    find_volume,
     node_option,
     operation_wait_options,
     run_operation,
 )
 from pyswarm.cli.failure import error_text
+from pyswarm.cli.library.volumes.backups import plan_restore
 from pyswarm.cli.library.waits.conditions import POLL_SECONDS, RemainingWork, wait_until
-from pyswarm.cli.progress.volume_operation import OperationFollower
+from pyswarm.cli.library.waits.volume_operations import OperationFollower
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.volumes.managed_volumes import RestorePlan
-from pyswarm.cli.view.volumes.operations import lost_volumes_notice, not_restored_warning, restore_notice
+from pyswarm.cli.view.volumes.operations import lost_volumes_notice, not_restored_warning
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.printable import escape_line
 from pyswarm.common.rules.node_names import node_name
@@ -102,28 +103,26 @@ def restore(
         return
     if name is None:
         raise click.UsageError("give a VOLUME, or --all-lost")
-    volume = find_volume(settings, name, node=node, copy_id=id or "").volume
-    if new_name is None:
-        plan = _plan(settings, volume, id=id or "", to_node=to_node, only=only)
-        notice = "\n".join(map(escape_line, restore_notice(plan, to_node=to_node, now=SYSTEM_CLOCK.now())))
-        if dry_run:
-            click.echo(notice)
-            return
-        confirm(notice, yes=yes)
-    run_operation(
+
+    plan = call(
         settings,
-        lambda client: client.restore(
-            volume.name, node=volume.node_id, id=id or "", new_name=new_name or "", to_node=to_node, only=only
-        ),
-        detach=detach,
+        partial(plan_restore, name=name, node=node, id=id or "", new_name=new_name or "", to_node=to_node, only=only),
     )
+    echo_warnings(plan.warnings)
+    notice = "\n".join(map(escape_line, plan.details))
+    if dry_run:
+        click.echo(notice)
+        return
+    if plan.is_risky:
+        confirm(notice, yes=yes)
+    run_operation(settings, lambda client: plan.apply(client.control), detach=detach)
 
 
-def _plan(settings: Settings, volume: ManagedVolume, *, id: str = "", to_node: str, only: bool) -> RestorePlan:
+def _plan(settings: Settings, volume: ManagedVolume, *, to_node: str, only: bool) -> RestorePlan:
     """Plan the restore of a set, and print the managers' warnings."""
     plan = call(
         settings,
-        lambda client: client.plan_restore(volume.name, node=volume.node_id, id=id, to_node=to_node, only=only),
+        lambda client: client.plan_restore(volume.name, node=volume.node_id, id="", to_node=to_node, only=only),
     )
     echo_warnings(plan.warnings)
     return plan

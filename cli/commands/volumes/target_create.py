@@ -8,8 +8,9 @@ from pyswarm.cli.client.run import run_with
 from pyswarm.cli.client.storage.backup_targets import connect_backup_targets
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands import pass_settings
-from pyswarm.cli.commands.membership.backup import load_or_create_key, prompt_for_key
+from pyswarm.cli.commands.membership.backup import prompt_for_key
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
+from pyswarm.cli.library.cluster_backup import load_or_create_key
 from pyswarm.cli.settings import Settings
 from pyswarm.common.restic.repository import check_target_url
 

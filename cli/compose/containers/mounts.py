@@ -16,7 +16,7 @@ from pyswarm.common.rules.node_support.windows import check_named_pipe, is_windo
 from pyswarm.common.specs.storage.cluster_volumes import CLUSTER
 from pyswarm.common.specs.storage.mount_text import PROPAGATIONS, tmpfs_mount, with_recursion, with_service_propagation
 from pyswarm.common.specs.storage.volume_options import EXISTING_VOLUME
-from pyswarm.proto.errors import InvalidStackFile
+from pyswarm.proto.errors import InvalidStackFile, Option, Remedy
 from pyswarm.proto.model.spec import Mount, VolumeSpec
 from pyswarm.proto.model.states import MountType
 
@@ -33,7 +33,9 @@ _TYPES = {
     "npipe": MountType.BIND,
 }
 _ABSOLUTE_TARGET_REMEDY = "Write SOURCE:/path/in/container."
-_UNSET_REMEDY = "Set the variable, load it with --env-file .env, or give a default value: ${NAME:-/srv}."
+_UNSET_REMEDY = Remedy(
+    "Set the variable, load it with ", Option("--env-file", ".env"), ", or give a default value: ${NAME:-/srv}."
+)
 _ABSOLUTE_PATH_REMEDY = "Write an absolute path that exists on every node."
 
 _IGNORED_OPTIONS = frozenset({"z", "Z", "cached", "delegated", "consistent"})

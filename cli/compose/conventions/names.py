@@ -8,7 +8,7 @@ from pyswarm.cli.compose.document import Table
 from pyswarm.cli.compose.interpolation import Interpolation
 from pyswarm.cli.compose.reader import Section
 from pyswarm.common.values.object_name import NAME_CHARACTERS_MAX
-from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.errors import InvalidArgument, Option, Remedy
 
 NAME_VARIABLE: Final = "COMPOSE_PROJECT_NAME"
 
@@ -34,7 +34,7 @@ def project_names(
         problem = f"has more than {NAME_CHARACTERS_MAX} characters" if name else "has no ASCII letter or digit"
         raise InvalidArgument(
             f'the project name "{name or directory_name}" {problem}',
-            remedy="Choose another with --name, or with `name:` in the Compose file.",
+            remedy=Remedy("Choose another with ", Option("--name"), ", or with `name:` in the Compose file."),
         )
     return name, default or name
 

@@ -22,6 +22,7 @@ from pyswarm.cli.compose.trees import services_of, text_node, with_entries
 from pyswarm.common.rules.storage.mount_claims import has_writable_mount
 from pyswarm.common.specs.inferred_settings import ORDER_LABEL, RESTART_LABEL, with_inferred
 from pyswarm.common.values.object_name import NAME_CHARACTERS_MAX, stack_service_name
+from pyswarm.proto.errors import Option, Remedy
 from pyswarm.proto.model.networks import HOST, NetworkSpec
 from pyswarm.proto.model.spec import ServiceSpec, containers_of
 from pyswarm.proto.model.states import FailureAction, PublishMode, RestartCondition, StartCondition, UpdateOrder
@@ -60,7 +61,7 @@ def _check_services(project: Project) -> None:
     """Refuse what the parser would refuse too, but with the remedy for a project."""
     services = services_of(project.tree)
     if not services and project.inactive_services:
-        remedy = "Activate one with --profile NAME or COMPOSE_PROFILES."
+        remedy = Remedy("Activate one with ", Option("--profile", "NAME"), " or COMPOSE_PROFILES.")
         raise failure(project.tree.location, "no service is in an active profile", remedy)
     longest = max(services, key=len, default="")
     name, room = stack_service_name(project.name, longest), NAME_CHARACTERS_MAX - 1 - len(longest)
@@ -68,7 +69,7 @@ def _check_services(project: Project) -> None:
         raise failure(
             services[longest].location,
             f"the service name {name} has more than the {NAME_CHARACTERS_MAX} characters that DNS allows",
-            f"Give the project a name of at most {room} characters, with --name or `name:`.",
+            Remedy(f"Give the project a name of at most {room} characters, with ", Option("--name"), " or `name:`."),
         )
 
 

@@ -5,6 +5,7 @@ from collections.abc import Collection, Iterator, Mapping
 from pyswarm.cli.compose.document import FilePosition, Table, failure
 from pyswarm.cli.compose.reader import Section, did_you_mean
 from pyswarm.cli.compose.trees import services_of, text_at, with_entries, with_services, without_keys
+from pyswarm.proto.errors import Option, Remedy
 
 _ALL_PROFILES = "*"
 
@@ -50,7 +51,8 @@ def _with_references_checked(service: Section, services: Mapping[str, Section], 
             raise failure(location, f"{service.name(key)}: no such service: {name}", did_you_mean(name, services))
         profile = services[name].texts("profiles")[0]
         message = f"{service.name(key)}: the service {name} is in no active profile"
-        raise failure(location, message, f"Add --profile {profile}, or put {service.path} into that profile too.")
+        remedy = Remedy("Add ", Option("--profile", profile), f", or put {service.path} into that profile too.")
+        raise failure(location, message, remedy)
     table = without_keys(service.table, {"profiles"})
     if absent:
         table = with_entries(table, {"depends_on": without_keys(service.section("depends_on").table, absent)})

@@ -13,6 +13,7 @@ from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.known_keys import SERVICE, SIDECAR
 from pyswarm.cli.compose.reader import Section, did_you_mean
 from pyswarm.cli.compose.trees import content_of, services_of, with_entries, without_keys
+from pyswarm.proto.errors import Option, Remedy
 
 _CONDITIONS: Final = ("service_started", "service_healthy", "service_completed_successfully")
 """From the weakest to the strongest."""
@@ -105,7 +106,11 @@ def _joined_service(project: Project, service: Section, key: str) -> str:
         remedy = "Define that container as a service of this project, and write service:NAME."
         raise failure(location, f"{subject} is outside this project, and may run on another node", remedy)
     if name in project.inactive_services:
-        raise failure(location, f"{subject} is in no active profile", "Activate its profile with --profile.")
+        raise failure(
+            location,
+            f"{subject} is in no active profile",
+            Remedy("Activate its profile with ", Option("--profile"), "."),
+        )
     raise failure(location, f"{subject}: no such service", did_you_mean(name, services.table.entries))
 
 

@@ -9,7 +9,7 @@ from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.storage.stack_volumes import image_volumes_on_nodes
 from pyswarm.common.clients.image_offers import ResolvedImage
 from pyswarm.common.printable import escape_message
-from pyswarm.proto.errors import NotFound, PermissionDenied
+from pyswarm.proto.errors import NotFound, Option, PermissionDenied, Remedy
 from pyswarm.proto.model.spec import ServiceSpec, container_images_of
 
 
@@ -36,6 +36,10 @@ async def check_images_exist(
     if problems:
         raise NotFound(
             "\n".join(problems),
-            remedy="Nothing was changed. Check the image's name and tag. A private image needs your `docker login`, or "
-            "an admin's `pyswarm login --cluster`. If only some nodes have the image or a login, add `--pull never`.",
+            remedy=Remedy(
+                "Nothing was changed. Check the image's name and tag. A private image needs your `docker login`, or "
+                "an admin's `pyswarm login --cluster`. If only some nodes have the image or a login, add `",
+                Option("--pull", "never"),
+                "`.",
+            ),
         )

@@ -21,7 +21,7 @@ from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.common.rules.storage.host_data import may_hold_data
 from pyswarm.common.rules.storage.mount_claims import claims_of, slot_values
 from pyswarm.proto.codec.messages import from_message
-from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, ResourceExhausted
+from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, Option, Remedy, ResourceExhausted
 from pyswarm.proto.model.objects import STACK_LABEL, Service
 from pyswarm.proto.model.spec import PortConfig, ServiceSpec, mounts_of
 from pyswarm.proto.model.users import DEFAULT_PORTS, PortRange, UserSpec
@@ -67,8 +67,12 @@ def check_leaves_data(specs: Sequence[ServiceSpec], services: Sequence[Service],
     if shared:
         raise FailedPrecondition(
             f"preview {preview} would write the data of project {main}: {', '.join(sorted(shared))}",
-            remedy="In an override file (-f), give the preview other storage, or mount this read-only. To share it on "
-            f"purpose, deploy a project of its own: set COMPOSE_PROJECT_NAME={preview} instead of --name.",
+            remedy=Remedy(
+                "In an override file (-f), give the preview other storage, or mount this read-only. To share it on "
+                f"purpose, deploy a project of its own: set COMPOSE_PROJECT_NAME={preview} instead of ",
+                Option("--name"),
+                ".",
+            ),
         )
 
 

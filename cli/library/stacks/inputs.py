@@ -16,7 +16,7 @@ from pyswarm.cli.compose.loader import parse_documents
 from pyswarm.cli.compose.loader.documents import is_manifest
 from pyswarm.cli.compose.loader.limits import CHARACTERS_MAX
 from pyswarm.cli.library.stacks.compose_files import environment_with, parse_texts, read_named_texts
-from pyswarm.proto.errors import InvalidArgument, InvalidStackFile
+from pyswarm.proto.errors import InvalidArgument, InvalidStackFile, Option, Remedy
 
 _SUFFIXES: Final = (".yaml", ".yml", ".json")
 _KUSTOMIZATIONS: Final = ("kustomization.yaml", "kustomization.yml", "kustomization")
@@ -139,7 +139,7 @@ def _read_directory(directory: Path, inputs: Inputs, warnings: list[str]) -> lis
         if skipped and all(map(Path.is_symlink, skipped)):
             remedy = f"Links to directories are not followed: name them, as in -c {skipped[0]}."
         elif skipped:
-            remedy = "Add --recursive to read its subdirectories."
+            remedy = Remedy("Add ", Option("--recursive"), " to read its subdirectories.")
         raise InvalidStackFile(
             f"{directory} is a directory without Kubernetes manifests (*.yaml, *.yml, *.json)", remedy=remedy
         )

@@ -4,11 +4,15 @@ from collections.abc import Iterator
 
 from pyswarm.cli import notices
 from pyswarm.cli.client.control import ControlClient
+from pyswarm.cli.client.releases import error_of
 from pyswarm.cli.library.plans import Plan
+from pyswarm.cli.library.progress import Progress
+from pyswarm.cli.library.waits.releases import wait_for_end
 from pyswarm.cli.records import StackResult
 from pyswarm.cli.view.services.stack_plan import plan_text
 from pyswarm.common.rules.releases import StackHistory, describe_lock, describe_release
 from pyswarm.proto.errors import Problem
+from pyswarm.proto.model.releases import Phase, ReleaseStatus
 from pyswarm.proto.v1 import control_pb2 as pb
 
 
@@ -81,6 +85,15 @@ async def plan_abort(client: ControlClient, stack: str, number: int = 0) -> Abor
         f"Release {number} is undone, and its one-time steps are stopped." if number else "No release is under way."
     )
     return AbortPlan(effect=effect, version=number, stack=stack)
+
+
+async def wait_until_aborted(client: ControlClient, stack: str, number: int, progress: Progress) -> ReleaseStatus:
+    """Raises FailedPrecondition if the undo fails."""
+    status = await wait_for_end(client, stack, number, progress)
+    has_failed_undo = status.phase == Phase.FAILED and status.stage and status.note
+    if has_failed_undo and (error := error_of(stack, status)):
+        raise error
+    return status
 
 
 async def plan_lock(client: ControlClient, stack: str, reason: str) -> LockPlan:

@@ -24,7 +24,7 @@ from pyswarm.common.specs.formerly_ignored import loses_profile, parts_of, witho
 from pyswarm.common.specs.storage.volume_options import is_named_volume
 from pyswarm.common.validation.routes import lacks_dns_provider
 from pyswarm.common.values.routes import format_address
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Reason
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Option, Reason, Remedy
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.routes import ProxySpec, Route
 from pyswarm.proto.model.spec import ConfigSpec, SecretSpec, ServiceSpec, mounts_of
@@ -122,15 +122,15 @@ def explaining_refusals(request: StackRequest, policy: ContentPolicy) -> Iterato
 
 
 def _secret_changed(error: InvalidArgument, request: StackRequest) -> InvalidArgument:
-    choices = "`--secrets keep` deploys with the stored content, and `--secrets replace` with the new one."
-    if not request.is_from_manifests:
-        return InvalidArgument(error.message, remedy=f"{error.remedy}\n{choices}", reason=error.reason)
-    return InvalidArgument(
-        error.message.replace(", and a secret is immutable", ""),
-        remedy="Nothing was deployed: data in the stack's volumes may need the stored password, and many charts "
-        f"generate a new one whenever they are rendered.\n{choices}",
-        reason=error.reason,
-    )
+    keeping, replacing = Option("--secrets", "keep"), Option("--secrets", "replace")
+    choices = Remedy("\n`", keeping, "` deploys with the stored content, and `", replacing, "` with the new one.")
+    explanation = error.remedy
+    if request.is_from_manifests:
+        explanation = (
+            "Nothing was deployed: data in the stack's volumes may need the stored password, and many charts "
+            "generate a new one whenever they are rendered."
+        )
+    return InvalidArgument(error.message, remedy=Remedy(explanation, choices), reason=error.reason)
 
 
 async def adapt_to_node_policies(client: ControlClient, parsed: StackFile) -> StackFile:

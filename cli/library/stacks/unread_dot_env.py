@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from pyswarm.cli.compose import StackFile, parse_dot_env
 from pyswarm.cli.compose.dot_env import Variables
 from pyswarm.cli.input_files import read_text
-from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.errors import InvalidArgument, Option, Remedy
 
 Parse = Callable[[Mapping[str, str]], StackFile]
 
@@ -79,6 +79,11 @@ def _values_in(path: Path, environment: Mapping[str, str]) -> dict[str, str] | N
 def _refusal(path: Path, verb: str, names: Iterable[str]) -> InvalidArgument:
     return InvalidArgument(
         f"{path} {verb} {', '.join(names)}, which the stack file uses, but is not read unless you name it",
-        remedy=f"To use its values, add `--env-file {path}`. To deploy without them, add `--env-file {os.devnull}`. "
-        "A database that exists already keeps the password of its first deploy.",
+        remedy=Remedy(
+            "To use its values, add `",
+            Option("--env-file", str(path)),
+            "`. To deploy without them, add `",
+            Option("--env-file", os.devnull),
+            "`. A database that exists already keeps the password of its first deploy.",
+        ),
     )

@@ -35,7 +35,7 @@ from pyswarm.common.rules.storage.folder_volumes import COPY_DAYS, is_folder_vol
 from pyswarm.common.rules.storage.kept_files import has_writable_folder
 from pyswarm.common.specs.start_dependencies import with_dependencies
 from pyswarm.common.values.object_name import stack_service_name
-from pyswarm.proto.errors import FailedPrecondition, InvalidStackFile, NotFound
+from pyswarm.proto.errors import FailedPrecondition, InvalidStackFile, NotFound, Remedy
 from pyswarm.proto.model.spec import ServiceSpec, images_of
 
 
@@ -164,7 +164,9 @@ def load_for_removal(options: ProjectOptions) -> Project:
         command = shlex.join(("pyswarm", "down", "--name", load_project_name(options), *options.services))
         extent = "" if options.services else ", and removes the services of all profiles"
         alternative = f"`{command}` reads no files{extent}."
-        raise InvalidStackFile(error.message, remedy=f"{error.remedy}\n{alternative}".lstrip()) from error
+        raise InvalidStackFile(
+            error.message, remedy=Remedy(*error.remedy_parts, "\n" * bool(error.remedy), alternative)
+        ) from error
 
 
 async def _find_targets(client: ControlClient, removal: Removal) -> _Targets:

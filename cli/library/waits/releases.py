@@ -9,6 +9,7 @@ from pyswarm.cli.library.waits.services import wait_for_goals
 from pyswarm.cli.records import StackResult
 from pyswarm.common import previous_release
 from pyswarm.common.rules.convergence.model import Goal
+from pyswarm.proto.errors import NotFound
 from pyswarm.proto.model.releases import ReleaseStatus
 
 
@@ -28,6 +29,15 @@ async def wait_for_success(client: ControlClient, stack: str, result: StackResul
         written = (each for each in result.changes if each.kind == "service" and each.action in ("created", "updated"))
         if goals := [Goal(change.id, change.name) for change in written]:
             await wait_for_goals(client, goals, progress, stack=stack)
+
+
+async def release_number(client: ControlClient, stack: str, number: int) -> int:
+    """Return `number`, or for 0 that of the newest release. Raises NotFound if the stack has no such release."""
+    numbers = [status.number for status in (await client.releases.history(stack)).releases]
+    if not numbers or number not in (0, *numbers):
+        message = f"stack {stack} has no release {number or ''}".rstrip()
+        raise NotFound(message, remedy=f"`pyswarm stack history {stack}` lists those that are kept.")
+    return number or numbers[-1]
 
 
 async def wait_for_end(client: ControlClient, stack: str, number: int, progress: Progress) -> ReleaseStatus:

@@ -16,8 +16,8 @@ import click
 from pyswarm.cli.atomic_file import write_private_files
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.confirmation import ask
-from pyswarm.cli.commands.membership.backup import load_or_create_key
 from pyswarm.cli.input_files import decode_token
+from pyswarm.cli.library.cluster_backup import load_or_create_key
 from pyswarm.common.backup.backup_file import FRAME_BYTES_MAX, BackupReader, BackupWriter, new_key, parse_key
 from pyswarm.common.backup.metadata import BackupMetadata
 from pyswarm.common.clock import SYSTEM_CLOCK

@@ -15,7 +15,7 @@ from pyswarm.manager.core.volumes.data_sources import recovery_remedy
 from pyswarm.manager.core.volumes.locations import name_list
 from pyswarm.manager.store.changes import Change, Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.errors import FailedPrecondition, NotFound, no_such_object
+from pyswarm.proto.errors import FailedPrecondition, NotFound, Option, Remedy, no_such_object
 from pyswarm.proto.model.objects import Cluster, ManagerStatus, Node
 from pyswarm.proto.model.states import Role, TaskState
 from pyswarm.proto.model.volumes import OperationKind, VolumeOperation
@@ -49,7 +49,7 @@ def remove_node(snapshot: Snapshot, node_id: str, *, force: bool, now: float) ->
     if not force and not is_lost(node):
         raise FailedPrecondition(
             f"node {name} is not down and can't be removed",
-            remedy=f"Run `pyswarm leave` on node {name} first, or remove it with --force.",
+            remedy=Remedy(f"Run `pyswarm leave` on node {name} first, or remove it with ", Option("--force"), "."),
         )
     changes: list[Change] = [Delete("node", node.id, node.version), *_orphaned_tasks(snapshot, node.id, now)]
     if snapshot.cluster is not None:

@@ -11,7 +11,7 @@ from pyswarm.manager.core.releases.history import (
 )
 from pyswarm.manager.core.releases.submission import Draft, draft_deploy
 from pyswarm.manager.core.releases.transitions import Context
-from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.errors import FailedPrecondition, Option, Remedy
 from pyswarm.proto.model.releases import (
     Phase,
     Release,
@@ -28,7 +28,11 @@ def draft_promotion(context: Context, name: str, source: Release, *, reverts_han
     if status_of(require_stack(snapshot, source.stack), source.number).phase != Phase.SUCCEEDED:
         raise FailedPrecondition(
             f"release {source.number} of stack {source.stack} has not succeeded",
-            remedy=f"Choose one that has with --release. `pyswarm stack history {source.stack}` lists them.",
+            remedy=Remedy(
+                "Choose one that has with ",
+                Option("--release"),
+                f". `pyswarm stack history {source.stack}` lists them.",
+            ),
         )
     sources = {spec.name.removeprefix(f"{source.stack}_"): spec for spec in source.services}
     specs = {

@@ -15,15 +15,16 @@ from lib.volumes.backup_samples import SHOP_DATA
 from lib.worlds.volume_world import LOCAL, mounting
 from msgspec.structs import replace
 
+from pyswarm.cli.api import blocking
 from pyswarm.cli.client.control import ControlClient, ServiceRow
 from pyswarm.cli.commands import confirmation
 from pyswarm.cli.commands.volumes import restore
-from pyswarm.cli.progress import volume_operation
+from pyswarm.cli.library.waits import volume_operations as volume_operation
 from pyswarm.cli.view.volumes.managed_volumes import RestorePlan, VolumeReport
 from pyswarm.cli.view.volumes.operations import restore_notice, retained_copy_lines
 from pyswarm.manager.store.changes import Create
 from pyswarm.proto.codec.messages import to_message
-from pyswarm.proto.errors import FailedPrecondition, NoLeader, SwarmError
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NoLeader, SwarmError, SwarmWarning
 from pyswarm.proto.model.health import ServiceHealth
 from pyswarm.proto.model.states import NodeState, Persistence, TaskState
 from pyswarm.proto.model.volumes import (
@@ -156,6 +157,32 @@ def test_a_backup_reports_its_id_size_and_pause_and_a_live_one_its_risk(pyswarm:
     assert out == "Backed up shop_data to offsite as 4f1c4f1c4f1c: 3MB, tasks paused for 0.25s.\n"
     assert "may be corrupt" in pyswarm.run("volume", "backup", "--live", "shop_data").err
     assert pyswarm.ok("volume", "backup", "-d", "shop_data") == "op1\n"
+
+
+def test_python_backs_up_and_restores_as_the_commands_do(
+    pyswarm: Any, volumes: ScriptedVolumes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PYSWARM_ROOT", str(pyswarm.paths.root))
+    pyswarm.ok("volume", "backup", "--live", "shop_data")
+    pyswarm.ok("volume", "restore", "--yes", "shop_data")
+    of_commands, volumes.requests = volumes.requests, []
+
+    with blocking.connect("default") as client:
+        with pytest.warns(SwarmWarning, match="may be corrupt"):
+            assert client.backup_volume("shop_data", live=True).phase is Phase.SUCCEEDED
+        with pytest.warns(SwarmWarning, match="shop_data has one copy"):
+            client.restore_volume("shop_data")
+        with pytest.raises(InvalidArgument, match="new_name is empty"):
+            client.restore_volume("shop_data", new_name="")
+        assert volumes.requests == of_commands
+
+        assert {backup.id for backup in client.volume_backups("shop_data")} == {each.id for each in SHOP_DATA.backups}
+        with pytest.warns(SwarmWarning, match="saved files of node silent are missing"):
+            assert {"files", "backup"} <= {item.kind for item in client.saved_data("shop")}
+
+        volumes.script = [Phase.FAILED]
+        with pytest.raises(SwarmError, match="the disk is full"):
+            client.backup_volume("shop_data")
 
 
 def test_a_move_is_followed_through_an_election_and_names_the_retained_copy(pyswarm: Any, volumes: ScriptedVolumes):

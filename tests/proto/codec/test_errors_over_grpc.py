@@ -3,12 +3,13 @@
 from base64 import b64encode
 from urllib.parse import quote
 
+import msgspec
 import pytest
 
 from pyswarm.manager.store.conflict import Conflict
 from pyswarm.proto import errors
 from pyswarm.proto.codec.errors import CODE_KEY, LEADER_KEY, REMEDY_KEY, from_status, to_status
-from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.errors import Option, Remedy, SwarmError
 
 
 def every_error_class() -> list[type[SwarmError]]:
@@ -101,3 +102,21 @@ def test_a_reason_survives_a_reworded_message_and_keeps_the_released_code() -> N
     status, details, metadata = to_status(errors.NotFound("nothing here", reason=errors.Reason.IMAGE_NOT_FOUND))
     assert dict(metadata)["pyswarm-code"] == "not-found"
     assert from_status(status, details, dict(metadata)).reason == errors.Reason.IMAGE_NOT_FOUND
+
+
+def _received(error: SwarmError) -> SwarmError:
+    status, details, metadata = to_status(error)
+    return from_status(status, details, dict(metadata))
+
+
+def test_the_options_of_a_remedy_arrive_as_data() -> None:
+    error = _received(SwarmError("it is up", remedy=Remedy("Remove it with ", Option("--force"), ".")))
+    assert error.remedy_parts == ("Remove it with ", Option("--force"), ".")
+    assert msgspec.json.encode(error.remedy) == b'"Remove it with --force."'
+
+
+def test_a_replaced_remedy_is_not_sent_in_its_parts() -> None:
+    error = SwarmError("it is in use", remedy=Remedy("Remove other_web, or add ", Option("--force"), "."))
+    error.remedy = "Ask an admin."
+    assert "other_web" not in repr(to_status(error))
+    assert _received(error).remedy == "Ask an admin."

@@ -23,7 +23,7 @@ from pyswarm.cli.library.projects.building.folder_listing import FolderListing
 from pyswarm.common.dockerfile.flags import extra_host
 from pyswarm.common.dockerfile.urls import IMAGE, is_web_address, repository_of, without_login
 from pyswarm.common.values.image_reference import parse_reference
-from pyswarm.proto.errors import InvalidArgument, InvalidReference
+from pyswarm.proto.errors import InvalidArgument, InvalidReference, Option, Remedy
 from pyswarm.proto.model.confinement import AUTO
 from pyswarm.proto.model.spec import Ulimit
 
@@ -261,7 +261,7 @@ class _Parser:
     def _service_context(self, key: str, subject: str, location: FilePosition) -> str:
         if key in self._project.inactive_services:
             message = f"{subject} needs the service {key}, whose profile is not active"
-            raise failure(location, message, "Activate that profile with --profile.")
+            raise failure(location, message, Remedy("Activate that profile with ", Option("--profile"), "."))
         if key not in self._services:
             raise failure(location, f"{subject} needs the unknown service {key}", did_you_mean(key, self._services))
         if self._services[key].get("build") is None:

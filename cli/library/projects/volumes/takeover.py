@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from pyswarm.cli.compose.conventions.model import Project
 from pyswarm.common.rules.storage.mount_claims import writes_data
 from pyswarm.common.values.image_reference import parse_reference
-from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.errors import FailedPrecondition, Option, Remedy
 from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL
 from pyswarm.proto.model.spec import Mount, ServiceSpec, containers_of, mounts_of
 from pyswarm.proto.model.states import MountType, PublishMode
@@ -77,8 +77,13 @@ def check_takeover(
     origin = f"belongs to the project {other}" if other else "was not deployed by `pyswarm up`"
     raise FailedPrecondition(
         "\n".join((f"stack {stack} {origin}, and this deploy would affect its data:", *problems)),
-        remedy="Nothing was changed. Deploy beside it with `--name OTHER`, or mount the same data in the Compose file. "
-        "`--take-over` replaces the services anyway; their data stays on its nodes.",
+        remedy=Remedy(
+            "Nothing was changed. Deploy beside it with `",
+            Option("--name", "OTHER"),
+            "`, or mount the same data in the Compose file. `",
+            Option("--take-over"),
+            "` replaces the services anyway; their data stays on its nodes.",
+        ),
     )
 
 
@@ -96,8 +101,13 @@ def check_renamed(specs: Sequence[ServiceSpec], orphans: Sequence[ServiceSpec]) 
             continue
         raise FailedPrecondition(
             f"the Compose file no longer defines {orphan.name}, but that service {conflict}",
-            remedy="Nothing was changed. If you have renamed the service, add `--remove-orphans`; with `--dry-run`, "
-            "it shows which services it removes.",
+            remedy=Remedy(
+                "Nothing was changed. If you have renamed the service, add `",
+                Option("--remove-orphans"),
+                "`; with `",
+                Option("--dry-run"),
+                "`, it shows which services it removes.",
+            ),
         )
 
 

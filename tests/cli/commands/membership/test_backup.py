@@ -12,7 +12,7 @@ from lib.fakes.live_manager import live_manager
 from lib.specs.builders import a_node
 
 from pyswarm.cli.commands.membership import backup
-from pyswarm.cli.commands.membership.backup import load_or_create_key
+from pyswarm.cli.library.cluster_backup import load_or_create_key
 from pyswarm.common.backup.backup_file import BackupReader, BackupWriter, parse_key
 from pyswarm.common.backup.cluster_repository import BackupSource
 from pyswarm.common.backup.missing_images import SavedImages
