@@ -6,8 +6,7 @@ A node's local networks are bridges, and are not routed here: they need the name
 """
 
 import asyncio
-import socket
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from ipaddress import IPv4Address, IPv4Network
@@ -24,11 +23,11 @@ from pyswarm.worker.kernel import namespaces
 from pyswarm.worker.kernel.conntrack import Conntrack
 from pyswarm.worker.network.datapath.wireguard import WireGuard
 from pyswarm.worker.network.model.peer_paths import PathStates
-from pyswarm.worker.network.model.views import Changes, ViewChange, Views
+from pyswarm.worker.network.model.views import Changes, Views
 from pyswarm.worker.network.overlay.layout import with_ipv6
 from pyswarm.worker.network.overlay.remote_path import EncryptionDevice
 from pyswarm.worker.network.overlay.router import Router
-from pyswarm.worker.network.overlay.rules import BALANCED_OTHER, BALANCED_TCP
+from pyswarm.worker.network.overlay.stale_flows import delete_flows, delete_unanswered, removed_backends
 from pyswarm.worker.network.overlay.veths import OverlayVeth
 from pyswarm.worker.network.repair.periodic_repair import RepairFailures, repair_periodically
 
@@ -249,45 +248,3 @@ def _is_assignable(address: str, *, subnet: str, gateway: str) -> bool:
         return IPv4Address(address) in IPv4Network(subnet) and address != gateway
     except ValueError:
         return False
-
-
-def removed_backends(changes: Iterable[ViewChange]) -> tuple[set[str], set[str]]:
-    """Return the addresses of removed service endpoints, and the subset of those that were lost.
-
-    An endpoint is lost if it was still serving when it was removed, so it has not closed its TCP connections. An
-    unreachable endpoint counts as removed, so that UDP flows move to another backend, but not as lost, because its open
-    TCP connections may survive the outage.
-    """
-    removed: set[str] = set()
-    lost: set[str] = set()
-    for change in changes:
-        if (settings := change.settings.new) is not None:
-            removed.update(ip for address in change.unreachable for ip in with_ipv6(address, settings))
-        for old, new in change.endpoints:
-            if old is None or change.settings.old is None or not old.service_id:
-                continue
-            if new is None or (new.container_id, new.node_number) != (old.container_id, old.node_number):
-                addresses = with_ipv6(old.address, change.settings.old)
-                removed.update(addresses)
-                lost.update(addresses if old.is_serving else ())
-    return removed, lost
-
-
-def delete_flows(conntrack: Conntrack, is_removed: Callable[[str], bool], *, is_tcp: bool) -> None:
-    """Delete the TCP entries, or those of all other protocols, for whose backend `is_removed` returns True.
-
-    Their next packet is then load-balanced again; over TCP another backend answers it with a reset. The kernel has to
-    walk its whole table to find them, so all removed endpoints are handled in one batch, concurrently with updates.
-    """
-    mark = BALANCED_TCP if is_tcp else BALANCED_OTHER
-    for entry in conntrack.marked(mark, mark):
-        if is_removed(entry.backend_address):
-            conntrack.delete(entry)
-
-
-def delete_unanswered(conntrack: Conntrack, backends: Collection[str]) -> None:
-    """Delete the TCP connections that these backends have not answered, so that the next SYN picks another one."""
-    for family in {socket.AF_INET6 if ":" in address else socket.AF_INET for address in backends}:
-        for entry in conntrack.entries(0, protocol="tcp", family=family, only_unanswered=True):
-            if entry.backend_address in backends:
-                conntrack.delete(entry)
