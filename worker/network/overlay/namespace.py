@@ -46,6 +46,8 @@ _IPV4_SYSCTLS = {
     # The sink link has no carrier.
     "ipv4/conf/all/ignore_routes_with_linkdown": 0,
     "ipv4/conf/default/ignore_routes_with_linkdown": 0,
+    # The kernel does not forward a packet that it has matched to a socket, as to one of stale_flows.py.
+    "ipv4/tcp_early_demux": 0,
     # Answer every packet for an unassigned address, not one per second.
     "ipv4/icmp_ratelimit": 0,
 }

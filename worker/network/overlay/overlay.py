@@ -27,7 +27,12 @@ from pyswarm.worker.network.model.views import Changes, Views
 from pyswarm.worker.network.overlay.layout import with_ipv6
 from pyswarm.worker.network.overlay.remote_path import EncryptionDevice
 from pyswarm.worker.network.overlay.router import Router
-from pyswarm.worker.network.overlay.stale_flows import delete_flows, delete_unanswered, removed_backends
+from pyswarm.worker.network.overlay.stale_flows import (
+    delete_flows,
+    delete_unanswered,
+    removed_backends,
+    reset_connections,
+)
 from pyswarm.worker.network.overlay.veths import OverlayVeth
 from pyswarm.worker.network.repair.periodic_repair import RepairFailures, repair_periodically
 
@@ -169,11 +174,13 @@ class Overlay:
         await asyncio.get_running_loop().run_in_executor(self._flush_thread, self._flush, removed, lost)
 
     def _flush(self, removed: set[str], lost: set[str]) -> None:
-        with closing(namespaces.within(self._path, Conntrack)) as conntrack:
-            delete_flows(conntrack, removed.__contains__, is_tcp=False)
-            delete_unanswered(conntrack, removed)
-            if lost:
-                delete_flows(conntrack, lost.__contains__, is_tcp=True)
+        def flush() -> None:
+            with closing(Conntrack()) as conntrack:
+                delete_flows(conntrack, removed.__contains__)
+                delete_unanswered(conntrack, removed)
+                reset_connections(conntrack, lost)
+
+        namespaces.within(self._path, flush)
 
     async def _with_router(self, work: Callable[[Router], T]) -> T | None:
         """Return the result of `work`, if the namespace exists."""
@@ -210,7 +217,7 @@ class Overlay:
             for ip in with_ipv6(address, view.settings)
         }
         with closing(router.netns.namespace.run(Conntrack)) as conntrack:
-            delete_flows(conntrack, lambda address: address not in existing, is_tcp=False)
+            delete_flows(conntrack, lambda address: address not in existing)
 
     def _follow(self, views: Views, changes: Changes) -> None:
         views = self._set_views(views)

@@ -28,8 +28,8 @@ from pyswarm.worker.network.overlay.layout import (
     VETH_PREFIX,
 )
 
-BALANCED_TCP, BALANCED_OTHER = 1, 2
-"""Conntrack mark bits for flows through a virtual IP. They let the kernel filter a dump for those flows."""
+BALANCED_MARK = 1
+"""The conntrack mark of flows through a virtual IP, other than TCP. It lets the kernel filter a dump for them."""
 
 
 class _Family(NamedTuple):
@@ -97,7 +97,7 @@ def _base_chains(ip: str) -> dict[str, list[str]]:
             "ct state established accept",
             # Otherwise the host would route the tunnel's outer packet by the mark that holds the drawn slot.
             "meta mark set 0",
-            f"ct state new ct status dnat ct mark set {BALANCED_OTHER} meta l4proto tcp ct mark set {BALANCED_TCP}",
+            f"ct state new ct status dnat meta l4proto != tcp ct mark set {BALANCED_MARK}",
             f"{pair} @{SAME_SUBNET} accept",
             drop_foreign,
             reset,

@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Iterable
 from pyswarm.worker.kernel.conntrack import Conntrack
 from pyswarm.worker.network.model.views import ViewChange
 from pyswarm.worker.network.overlay.layout import with_ipv6
-from pyswarm.worker.network.overlay.rules import BALANCED_OTHER, BALANCED_TCP
+from pyswarm.worker.network.overlay.rules import BALANCED_MARK
 
 
 def removed_backends(changes: Iterable[ViewChange]) -> tuple[set[str], set[str]]:
@@ -31,21 +31,54 @@ def removed_backends(changes: Iterable[ViewChange]) -> tuple[set[str], set[str]]
     return removed, lost
 
 
-def delete_flows(conntrack: Conntrack, is_removed: Callable[[str], bool], *, is_tcp: bool) -> None:
-    """Delete the TCP entries, or those of all other protocols, for whose backend `is_removed` returns True.
+def delete_flows(conntrack: Conntrack, is_removed: Callable[[str], bool]) -> None:
+    """Delete the entries of protocols other than TCP for whose backend `is_removed` returns True.
 
-    Their next packet is then load-balanced again; over TCP another backend answers it with a reset. The kernel has to
-    walk its whole table to find them, so all removed endpoints are handled in one batch, concurrently with updates.
+    Their next packet is then load-balanced again. The kernel has to walk its whole table to find them, so all removed
+    endpoints are handled in one batch, concurrently with updates.
     """
-    mark = BALANCED_TCP if is_tcp else BALANCED_OTHER
-    for entry in conntrack.marked(mark, mark):
+    for entry in conntrack.marked(BALANCED_MARK, BALANCED_MARK):
         if is_removed(entry.backend_address):
             conntrack.delete(entry)
 
 
 def delete_unanswered(conntrack: Conntrack, backends: Collection[str]) -> None:
     """Delete the TCP connections that these backends have not answered, so that the next SYN picks another one."""
-    for family in {socket.AF_INET6 if ":" in address else socket.AF_INET for address in backends}:
+    for family in set(map(_family_of, backends)):
         for entry in conntrack.entries(0, protocol="tcp", family=family, only_unanswered=True):
             if entry.backend_address in backends:
                 conntrack.delete(entry)
+
+
+def reset_connections(conntrack: Conntrack, lost: Collection[str]) -> None:
+    """Reset the other end of each TCP connection with a lost address. Call it in the overlay namespace.
+
+    A program that only waits, such as a worker for its queue, would otherwise never learn that its peer is gone.
+    """
+    for family in set(map(_family_of, lost)):
+        for entry in conntrack.entries(0, protocol="tcp", family=family):
+            client, server = (entry.source, entry.source_port), (entry.backend_address, entry.backend_port)
+            if entry.backend_address in lost:
+                if entry.is_dnat:
+                    conntrack.delete(entry)
+                _provoke_ack(source=(entry.address, entry.port), destination=client)
+            elif entry.source in lost:
+                _provoke_ack(source=client, destination=server)
+
+
+def _provoke_ack(*, source: tuple[str, int], destination: tuple[str, int]) -> None:
+    """Send a SYN in the name of a connection's lost end.
+
+    A reset counts only with the right sequence number, which conntrack does not tell. The SYN draws an ACK that has it
+    (RFC 5961, section 4), and the router, or the address's next owner, answers that ACK with a reset. A
+    connection whose ends both live is not harmed.
+    """
+    with socket.socket(_family_of(source[0])) as sock:
+        sock.setsockopt(socket.IPPROTO_IP, socket.IP_TRANSPARENT, 1)
+        sock.setblocking(False)
+        sock.bind(source)
+        sock.connect_ex(destination)  # the SYN has left when this returns, unless the other end is gone too
+
+
+def _family_of(address: str) -> socket.AddressFamily:
+    return socket.AF_INET6 if ":" in address else socket.AF_INET

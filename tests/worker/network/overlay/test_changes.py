@@ -5,7 +5,7 @@ import select
 import socket
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
@@ -147,6 +147,33 @@ def test_connections_to_a_lost_node_are_reset_by_their_next_packet(nodes: Nodes)
         calling.send(b"hello?")
         with pytest.raises(ConnectionResetError):
             calling.recv(16)
+
+
+@pytest.mark.parametrize("lost_node", [1, 2], ids=["the client's node", "the server's node"])
+def test_a_program_that_only_waits_for_a_lost_task_gets_a_reset(nodes: Nodes, lost_node: int) -> None:
+    caller = replace(CLIENT, service_id="worker", is_serving=True)
+    client, far = nodes.begin(caller, FAR, vips={"web": VIP})
+    listening = far.listen("::")
+    calls = [client.call(to, port_of(listening)) for to in (VIP, FAR.address, "fd00:a::f01", "fd00:a::4")]
+
+    with ExitStack() as stack:
+        accepted = [stack.enter_context(listening.accept()[0]) for _ in calls]
+        lost, waiting, survivor = (caller, accepted, 2) if lost_node == 1 else (FAR, calls, 1)
+        nodes[lost_node].machine.ip("link", "set", "uplink", "down")
+        update = NetworkViewUpdate("front", gone_endpoints=(lost.address,), gone_peers=(lost_node,))
+        nodes.send_update(update, only=[survivor])
+
+        async def until_readable() -> None:
+            async with asyncio.timeout(TIMEOUT_SECONDS), asyncio.TaskGroup() as group:
+                running = group.create_task(nodes[survivor].overlay.run())
+                while len(select.select(waiting, [], [], 0)[0]) < len(waiting):  # noqa: ASYNC110
+                    await asyncio.sleep(0.02)
+                running.cancel()
+
+        nodes.run(until_readable())
+        for connection in waiting:
+            with pytest.raises(ConnectionResetError):
+                connection.recv(16)
 
 
 def test_a_node_that_returns_with_another_address_and_uplink_is_reached_again(nodes: Nodes) -> None:

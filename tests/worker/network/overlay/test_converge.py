@@ -70,7 +70,7 @@ def test_another_versions_chains_are_replaced_under_open_connections(
     client, far = nodes.begin(CLIENT, FAR, vips={"web": VIP})
     listening = far.listen(FAR.address)
     calling = client.call(VIP, port_of(listening))
-    monkeypatch.setattr(rules, "BALANCED_TCP", 5)
+    monkeypatch.setattr(rules, "BALANCED_MARK", 5)
     node = nodes.restart(1)
     with closing(node.router.run(PacketFilter)) as nft:
         generation = nft.generation()
