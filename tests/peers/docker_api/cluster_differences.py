@@ -33,6 +33,9 @@ DIFFERENCES = {
     r'^task (unhealthy|hung): Status\.Err: .* -> "task: unhealthy container: ill': "the check's output is included",
     r"vxlanid_list:": "an option of Docker's overlay driver",
     r"PortStatus\.Ports\.1\.|Ports\.80/tcp\.1\.|^row rich: Ports\.1\.": "ports are reported for IPv4",
+    r'^\w+ rich: \S*Mounts\.\S+: .* -> "(rich-anonymous-\S+|main:/anonymous|anonymous-volume)"$': (
+        "a service's only replica keeps its anonymous volume, which therefore has a name"
+    ),
     # -- their containers
     r'(ResolvConfPath|HostnamePath|HostsPath|SandboxKey|Mounts\./(data|anonymous)\.Source): "/.* -> "/': "our folders",
     r'LogPath: .* -> ""|GraphDriver\.Data': "our logs and layers are not stored as Docker's are",
