@@ -7,10 +7,14 @@ from typing import Final
 
 import msgspec
 
-from pyswarm.proto.errors import InvalidArgument, Problem
+from pyswarm.proto.errors import InvalidArgument, InvalidReference, Problem
 
 PROBLEMS_MAX: Final = 30
 """The maximum number of problems reported at once. Validation stops there."""
+
+
+class ReferenceProblem(Problem):
+    """A malformed image reference, which has an error class of its own."""
 
 
 def raise_if_any(subject: str, problems: Iterable[Problem]) -> None:
@@ -20,7 +24,8 @@ def raise_if_any(subject: str, problems: Iterable[Problem]) -> None:
         return
     remedy = " ".join(dict.fromkeys(p.remedy for p in distinct))
     if len(distinct) == 1:
-        raise distinct[0].error(f"{subject}: {distinct[0].message}", remedy=remedy)
+        error_class = InvalidReference if isinstance(distinct[0], ReferenceProblem) else InvalidArgument
+        raise error_class(f"{subject}: {distinct[0].message}", remedy=remedy)
     lines = "".join(f"\n  - {p.message}" for p in distinct[:PROBLEMS_MAX])
     count = f"more than {PROBLEMS_MAX}" if len(distinct) > PROBLEMS_MAX else str(len(distinct))
     raise InvalidArgument(f"{subject} has {count} problems:{lines}", remedy=remedy)
@@ -30,8 +35,10 @@ def problems_from(parse: Callable[[str], object], text: str) -> Iterator[Problem
     """Yield the error of `parse(text)`, if any, as a problem."""
     try:
         parse(text)
+    except InvalidReference as error:
+        yield ReferenceProblem(error.message, error.remedy)
     except InvalidArgument as error:
-        yield Problem(error.message, error.remedy, type(error))
+        yield Problem(error.message, error.remedy)
 
 
 def negative_problems(name: str, value: float) -> Iterator[Problem]:

@@ -147,12 +147,11 @@ class InvalidArgument(SwarmError):
 class Problem(NamedTuple):
     """What is wrong, and what to do about it: a warning, a finding, or an error that has not been raised.
 
-    The two parts stay apart until they are shown. `error` is the class to raise if validation finds only this problem.
+    The two parts stay apart until they are shown.
     """
 
     message: str
     remedy: str = ""
-    error: type[InvalidArgument] = InvalidArgument
 
     def __str__(self) -> str:
         return f"{self.message}\n{self.remedy}" if self.remedy else self.message

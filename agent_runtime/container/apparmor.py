@@ -10,8 +10,8 @@ from pyswarm.agent_runtime.bundle.apparmor_profile import PROFILE_TEXT
 from pyswarm.agent_runtime.kernel.short_programs import run_program
 from pyswarm.common.clock import Clock
 from pyswarm.common.log import get_logger
-from pyswarm.common.node.probes.apparmor import PARSER, AppArmorObstacle, HostAppArmor, confining_profile, find_obstacle
-from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.common.node.probes.apparmor import PARSER, HostAppArmor, confining_profile, find_obstacle
+from pyswarm.proto.errors import FailedPrecondition, Problem
 from pyswarm.proto.model.confinement import DEFAULT_APPARMOR_PROFILE, UNCONFINED
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
@@ -33,9 +33,9 @@ class AppArmorProfiles:
         self._lock = threading.Lock()
         self._has_loaded = False
         """Whether this daemon has loaded the profile. Until then, the kernel may have another release's version."""
-        self._load_failure: AppArmorObstacle | None = None
+        self._load_failure: Problem | None = None
         self._retry_at = 0.0
-        self._logged_obstacle: AppArmorObstacle | None = None
+        self._logged_obstacle: Problem | None = None
 
     def profile_for(self, confinement: types.Confinement) -> str:
         """Return the profile to apply to a new process of a container, or "" to leave its label alone.
@@ -66,10 +66,10 @@ class AppArmorProfiles:
         if not self.is_enabled:
             return None
         if (obstacle := self._obstacle(self._host.loaded_profiles())) is not None:
-            return pb.AppArmorStatus(reason=obstacle.reason, remedy=obstacle.remedy)
+            return pb.AppArmorStatus(reason=obstacle.message, remedy=obstacle.remedy)
         return pb.AppArmorStatus(default_profile=DEFAULT_APPARMOR_PROFILE)
 
-    def _obstacle(self, loaded: frozenset[str] | None) -> AppArmorObstacle | None:
+    def _obstacle(self, loaded: frozenset[str] | None) -> Problem | None:
         has_parser = self._host.parser() is not None
         obstacle = find_obstacle(loaded=loaded, has_parser=has_parser, daemon_profile=self._daemon_profile)
         return obstacle or (None if DEFAULT_APPARMOR_PROFILE in (loaded or ()) else self._load_failure)
@@ -87,7 +87,11 @@ class AppArmorProfiles:
                 loaded = self._host.loaded_profiles()
             obstacle = self._obstacle(loaded)
             if obstacle is not None and obstacle != self._logged_obstacle:
-                log.warning("containers run without the default AppArmor profile", **obstacle._asdict())
+                log.warning(
+                    "containers run without the default AppArmor profile",
+                    reason=obstacle.message,
+                    remedy=obstacle.remedy,
+                )
             self._logged_obstacle = obstacle
             return obstacle is None and DEFAULT_APPARMOR_PROFILE in (loaded or ())
 
@@ -99,7 +103,7 @@ class AppArmorProfiles:
             return
         log.error("failed to load the default AppArmor profile", profile=DEFAULT_APPARMOR_PROFILE, error=error)
         self._retry_at = self._clock.monotonic() + RETRY_SECONDS
-        self._load_failure = AppArmorObstacle(
+        self._load_failure = Problem(
             f"{PARSER} failed: {error}",
             "Reinstall AppArmor 3 or later: `apt-get install --reinstall apparmor`. Later starts try again.",
         )

@@ -44,7 +44,7 @@ def load(
     require_strings(services, 'services=["web"]')
     require_strings(profiles, 'profiles=["debug"]')
     env_paths = require_paths(env_files, 'env_files=["prod.env"]')
-    more_paths = tuple(map(os.fspath, more_files))
+    more_paths = [os.fspath(path) for path in more_files]
     options = ProjectOptions(name=name, services=tuple(services), profiles=tuple(profiles), env_files=env_paths)
 
     if isinstance(source, Mapping):

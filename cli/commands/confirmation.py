@@ -13,7 +13,7 @@ import click
 from pyswarm.cli.failure import EXIT_INTERRUPTED
 from pyswarm.common.printable import escape_text
 from pyswarm.common.procfs import ProcessStat, read_stat
-from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.errors import FailedPrecondition, Problem
 
 _ANSWERS = {"y": True, "yes": True, "n": False, "no": False, "": False}
 _PARENT, _SESSION, _FOREGROUND_GROUP = 4, 6, 8
@@ -38,9 +38,10 @@ class NoAnswer(click.ClickException):
     """Standard input ended before the answer."""
 
     exit_code = EXIT_INTERRUPTED
+    problem = Problem("no answer on standard input, so nothing was changed", "In a script, add --yes.")
 
     def __init__(self) -> None:
-        super().__init__("no answer on standard input, so nothing was changed\nIn a script, add --yes.")
+        super().__init__(str(self.problem))
 
 
 def confirm(notice: str, *, yes: bool, in_script: InScript = InScript.REFUSE) -> None:

@@ -38,7 +38,7 @@ def alert_findings(facts: Facts, *, now: float) -> Iterator[Finding]:
     alerts = sorted(facts.alerts.alerts, key=lambda alert: alert.severity != "critical")
     findings = list(filter(None, map(_finding, alerts)))
     findings += (
-        Finding("routes", "warning", *text.split("\n")) for text in inheritance_warnings(facts.routes).values()
+        Finding("routes", "warning", each.message, each.remedy) for each in inheritance_warnings(facts.routes).values()
     )
     yield from findings
     failed_checks = {finding.check for finding in findings if finding.level == "warning"}

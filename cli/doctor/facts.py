@@ -8,6 +8,7 @@ from msgspec import Struct
 
 from pyswarm.cli.view.volumes.backup_problems import BackupOverview
 from pyswarm.common.rules.storage.pool_space import PoolUsage
+from pyswarm.proto.errors import Problem
 from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.node_loss import NodeLossReport
 from pyswarm.proto.model.routes import Route
@@ -23,13 +24,6 @@ class Finding(NamedTuple):
 
     check: str
     level: Level
-    message: str
-    remedy: str = ""
-
-
-class Problem(NamedTuple):
-    """An error message and its remedy, as reported by the component that hit the error."""
-
     message: str
     remedy: str = ""
 

@@ -10,14 +10,14 @@ from contextlib import suppress
 from pathlib import Path
 
 from pyswarm.cli.client.local.local_socket import is_closed_to_user
-from pyswarm.cli.doctor.facts import Chain, Disk, Machine, Problem
+from pyswarm.cli.doctor.facts import Chain, Disk, Machine
 from pyswarm.common.node.addresses import candidates_of, machine_addresses
 from pyswarm.common.node.offline import offline_reason
 from pyswarm.common.node.settings_file import check_settings, peek_startup_settings
 from pyswarm.common.procfs import MountInfo, read_mountinfo
 from pyswarm.common.sudo import sudo_remedy
 from pyswarm.common.values.resolv_conf import parse_nameservers
-from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.errors import Problem, SwarmError
 from pyswarm.proto.paths import NodePaths
 
 PROGRAM_TIMEOUT_SECONDS = 5.0

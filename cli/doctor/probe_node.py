@@ -18,16 +18,7 @@ from pyswarm.cli.client.networking.routes import RoutesClient
 from pyswarm.cli.client.nodes.node_loss import single_points
 from pyswarm.cli.client.storage.backup_overview import read_backup_overview
 from pyswarm.cli.doctor.conditions import list_nodes, other_nodes_conditions, probe_node
-from pyswarm.cli.doctor.facts import (
-    AppArmorFacts,
-    Facts,
-    ManagerProbe,
-    MovedManager,
-    Node,
-    Pool,
-    Problem,
-    StoredNodeStatus,
-)
+from pyswarm.cli.doctor.facts import AppArmorFacts, Facts, ManagerProbe, MovedManager, Node, Pool, StoredNodeStatus
 from pyswarm.cli.doctor.moved_managers import probe_moved_managers
 from pyswarm.cli.doctor.probe_machine import probe_machine
 from pyswarm.cli.doctor.probe_manager import RESPONSE_TIMEOUT_SECONDS, probe_manager
@@ -47,7 +38,7 @@ from pyswarm.common.rules.node_support.agent_features import CLUSTER_VOLUMES
 from pyswarm.common.rules.silent_nodes import describe_silent_nodes
 from pyswarm.common.rules.storage.pool_space import pool_usage
 from pyswarm.proto.codec.messages import from_message
-from pyswarm.proto.errors import FailedPrecondition, NoLeader, NotFound, PermissionDenied, SwarmError
+from pyswarm.proto.errors import FailedPrecondition, NoLeader, NotFound, PermissionDenied, Problem, SwarmError
 from pyswarm.proto.model import objects
 from pyswarm.proto.model.conditions import RESTART_REQUIRED, NodeCondition
 from pyswarm.proto.model.confinement import DEFAULT_APPARMOR_PROFILE, UNCONFINED
@@ -342,7 +333,7 @@ async def probe_apparmor(settings: Settings, host: HostAppArmor) -> AppArmorFact
     except SwarmError:
         # The machine is not a node yet, or the check of its daemons reports why the runtime does not answer.
         obstacle = find_obstacle(loaded=loaded, has_parser=host.parser() is not None, daemon_profile="")
-        return AppArmorFacts(None if obstacle is None else Problem(*obstacle), has_host_profiles)
+        return AppArmorFacts(obstacle, has_host_profiles)
     if not version.apparmor.default_profile:
         return AppArmorFacts(Problem(version.apparmor.reason, version.apparmor.remedy), has_host_profiles)
     names = (item.config.name or item.id for item in listing.containers if _lacks_profile(item, host))

@@ -6,9 +6,10 @@ They are notes, because a cluster may have them on purpose. A standby that could
 from collections.abc import Iterator
 from typing import Final
 
-from pyswarm.cli.doctor.facts import Finding, Problem
+from pyswarm.cli.doctor.facts import Finding
 from pyswarm.cli.view.cluster.node_loss import NO_SINGLE_POINT, loss_summary, unchecked_text
 from pyswarm.common.printable import escape_line
+from pyswarm.proto.errors import Problem
 from pyswarm.proto.model.node_loss import NodeLossReport
 
 _CHECK: Final = "redundancy"

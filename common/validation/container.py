@@ -3,7 +3,7 @@
 import re
 from collections.abc import Iterator
 
-from pyswarm.common.problems import negative_problems, problems_from
+from pyswarm.common.problems import ReferenceProblem, negative_problems, problems_from
 from pyswarm.common.rules.node_support.windows import is_drive_path, is_windows_path
 from pyswarm.common.specs.metadata_access import metadata_label_problems
 from pyswarm.common.specs.storage.backup_labels import backup_label_problems, default_label_problems
@@ -21,7 +21,7 @@ from pyswarm.common.values.capability_names import CAPABILITIES
 from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.common.values.signals import is_signal
 from pyswarm.common.values.volume_name import is_volume_name
-from pyswarm.proto.errors import InvalidReference, Problem
+from pyswarm.proto.errors import Problem
 from pyswarm.proto.model.confinement import AUTO, LAYER_LIMIT_MAX_BYTES, LAYER_LIMIT_MIN_BYTES, OF_THE_NODE
 from pyswarm.proto.model.spec import ContainerSpec, Mount, VolumeSpec, image_of_mount
 from pyswarm.proto.model.states import MountType
@@ -35,7 +35,7 @@ def container_problems(spec: ContainerSpec) -> Iterator[Problem]:
     if spec.image:
         yield from problems_from(parse_reference, spec.image)
     else:
-        yield Problem("the image is missing", "Name the image to run, as in registry:5000/name:tag.", InvalidReference)
+        yield ReferenceProblem("the image is missing", "Name the image to run, as in registry:5000/name:tag.")
     yield from metadata_label_problems(spec.labels)
     for variable in spec.env:
         # A name without a value unsets the image's variable, as in Docker.
@@ -212,7 +212,7 @@ def _volume_problems(mount: Mount, volume: VolumeSpec) -> Iterator[Problem]:
         problems = [*cluster_mount_problems(mount)]
     else:
         problems = [*volume_problems(volume.driver, volume.options), *backup_label_problems(mount)]
-    for message, remedy, error in (*problems, *default_label_problems(volume.labels)):
-        yield Problem(f"the volume at {mount.target}: {message}", remedy, error)
+    for message, remedy in (*problems, *default_label_problems(volume.labels)):
+        yield Problem(f"the volume at {mount.target}: {message}", remedy)
     for text in (*volume.options.values(), *volume.labels.values()):
         yield from placeholder_problems(f"the volume at {mount.target}", text, needs_full_names=True)

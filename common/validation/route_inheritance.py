@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from pyswarm.common.validation.route_options import options_problems
 from pyswarm.common.values.route_options import PROTECTION_KEYS, lost_protection
 from pyswarm.common.values.routes import ANY_HOST, enclosing_paths, format_address, route_key, wildcard_of
-from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.errors import FailedPrecondition, Problem
 from pyswarm.proto.model.routes import NO_INHERITANCE, Route
 from pyswarm.proto.model.spec import ServiceSpec
 
@@ -47,8 +47,8 @@ def check_keeps_inheritance(stored: ServiceSpec, updated: ServiceSpec) -> None:
             )
 
 
-def inheritance_warnings(routes: Sequence[Route]) -> dict[Route, str]:
-    """Return a warning, with its remedy on a second line, for each path that is closed or open without saying so.
+def inheritance_warnings(routes: Sequence[Route]) -> dict[Route, Problem]:
+    """Return a warning for each path that is closed or open without saying so.
 
     `routes` have their inherited options.
     """
@@ -60,22 +60,22 @@ def is_closed(route: Route) -> bool:
     return route.options.inherits and route.options.allow == NOBODY
 
 
-def _warnings(route: Route, prefixes: _Prefixes) -> Iterator[str]:
+def _warnings(route: Route, prefixes: _Prefixes) -> Iterator[Problem]:
     address = format_address(route)
     if is_closed(route):
         source = (route.host or ANY_HOST) + _source_key(route)[1]
-        yield (
+        yield Problem(
             f"route {address} is closed, because it cannot inherit from {source}: "
-            f"{_obstacle(route, prefixes) or 'that route belongs to another stack'}\n"
-            f"Correct that, or give {address} its own basic_auth and allow, with `inherit: false`."
+            f"{_obstacle(route, prefixes) or 'that route belongs to another stack'}",
+            f"Correct that, or give {address} its own basic_auth and allow, with `inherit: false`.",
         )
     elif (parent := _deciding_parent(route, prefixes)) and (keys := _missing_protection(route, parent)):
         value = parent.path or "true"
         remedy = f"Add `inherit: {value}` to it" if parent.host == route.host else "Repeat the wildcard's options on it"
-        yield (
+        yield Problem(
             f"route {address} {'lacks' if route.options.is_protected else 'is open to everyone, without'} "
-            f"the {' and '.join(keys)} of {format_address(parent)}\n"
-            f"{remedy}, or add `inherit: false` if that is intended. In --publish-add, write inherit=VALUE."
+            f"the {' and '.join(keys)} of {format_address(parent)}",
+            f"{remedy}, or add `inherit: false` if that is intended. In --publish-add, write inherit=VALUE.",
         )
 
 

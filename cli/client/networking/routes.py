@@ -45,6 +45,7 @@ class RoutesClient:
             proxy_tasks=tuple(from_message(task, ProxyTaskStatus) for task in response.proxy_tasks),
             generation=response.generation,
             warnings=tuple(response.warnings),
+            proxy_remedy=response.proxy_remedy,
         )
 
     async def logs(self, selector: str, options: "LogOptions") -> AsyncIterator["LogMessage"]:
@@ -79,4 +80,5 @@ def _report(status: pb.RouteStatus) -> RouteReport:
         published_port=status.published_port,
         traffic=tuple(from_message(item, RouteTraffic) for item in status.traffic),
         outage=status.outage,
+        port_remedy=status.port_remedy,
     )

@@ -75,5 +75,5 @@ def list_routes(settings: Settings, filters: Sequence[str], format_: str, quiet:
     if not (quiet or format_) and (remedies := remedy_lines(reports, now)):
         echo_stderr("\n".join(("", *remedies)))
     echo_warnings([*path_warnings(overview, reports), *outage_warnings(reports)])
-    echo_warnings(filter(None, (*port_warnings(reports), *overview.warnings, overview.proxy_problem)))
+    echo_warnings([*port_warnings(reports), *overview.warnings, *overview.proxy_warnings])
     echo_warnings(task_warnings(overview.proxy_tasks, with_traffic=with_traffic))

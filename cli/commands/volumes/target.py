@@ -58,6 +58,5 @@ def remove(settings: Settings, names: Sequence[str]) -> None:
 def resume(settings: Settings, name: str) -> None:
     resumed = run_with(connect_backup_targets(settings), lambda client: client.resume(name))
     if error := resumed.cluster_backup.error:
-        message, _, remedy = error.partition("\n")
-        raise FailedPrecondition(f"backup target {name} was resumed, but the backup failed: {message}", remedy=remedy)
+        raise FailedPrecondition(f"backup target {name} was resumed, but the backup failed: {error}")
     click.echo(name)

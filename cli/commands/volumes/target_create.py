@@ -41,6 +41,6 @@ def create(settings: Settings, credentials: str, key_file: str, name: str, url: 
     )
     click.echo(name)
     if error := target.cluster_backup.error:
-        echo_warnings([error.replace("\n", ". ")])
+        echo_warnings([error])
     subject = "the key" if key_file == "-" else key_file
     echo_stderr(f"Keep a copy of {subject} outside the cluster: the backups cannot be restored without it.")

@@ -62,7 +62,9 @@ def content(view: ClusterView, request: Request) -> Content:
     warnings = task_warnings(result.value.proxy_tasks if result.value else (), with_traffic=True)
     sections = {
         "heading": ui.heading("Routes", tools=tools),
-        "proxy": ui.failure("Routes are not served.", result.value.proxy_problem if result.value else ""),
+        "proxy": ui.failure(
+            "Routes are not served.", "".join(map(str, result.value.proxy_warnings)) if result.value else ""
+        ),
         "tasks": [ui.failure("Check the proxy.", warning.replace("\n", ". ")) for warning in warnings],
         "list": ui.card(None, ui.loaded(result, "the routes", lambda overview: _routes(view, request, overview))),
     }
@@ -107,7 +109,7 @@ def _texts(report: RouteReport, now: float) -> list[str]:
 
 
 def _backend_problem(report: RouteReport) -> str:
-    return report.port_problem.replace("\n", ". ") or report.outage
+    return ". ".join(filter(None, (report.port_problem, report.port_remedy))) or report.outage
 
 
 def _row(view: ClusterView, report: RouteReport) -> h.Node:

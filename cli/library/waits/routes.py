@@ -84,7 +84,7 @@ async def wait_until_served(
         progress=progress,
     )
     if urls := _unserved_urls(overview):
-        cause, _, remedy = overview.proxy_problem.partition("\n")
+        cause, remedy = overview.proxy_problem, overview.proxy_remedy
         raise FailedPrecondition(
             f"the proxy does not serve {urls} after {timeout_seconds:g} s: "
             f"{cause or 'its configuration is not updated yet'}",
@@ -123,7 +123,7 @@ def report_routes(overview: RouteOverview, progress: Progress) -> None:
     progress.routes(overview)
 
     now = SYSTEM_CLOCK.now()
-    notices.warn_each(filter(None, (*remedy_lines(overview.routes, now), overview.proxy_problem)))
+    notices.warn_each([*remedy_lines(overview.routes, now), *overview.proxy_warnings])
     notices.warn_each(task_warnings([task for task in overview.proxy_tasks if task.is_node_down]))
     if _is_pending(overview, now):
         notices.note("Use `pyswarm route ls` to check progress.")

@@ -17,6 +17,7 @@ from pyswarm.common.values.human import human_duration
 from pyswarm.common.values.route_options import format_options
 from pyswarm.common.values.routes import ANY_HOST, EXPIRING_DAYS
 from pyswarm.common.values.units import format_duration
+from pyswarm.proto.errors import Problem
 from pyswarm.proto.model.route_traffic import ProxyTaskStatus, RouteTraffic
 from pyswarm.proto.model.routes import CertificateStatus, ProxySpec, Route, is_lets_encrypt
 
@@ -34,7 +35,7 @@ OPTIONS_COLUMN: Final = column("OPTIONS", "Options")
 
 
 class RouteReport(Struct, frozen=True):
-    """A route and its status. `certificate` is None for plain HTTP. `port_problem` has its remedy on a second line.
+    """A route and its status. `certificate` is None for plain HTTP.
 
     `is_pending` means that no proxy runs, or that its files still lack the route or its issued certificate.
     """
@@ -49,6 +50,7 @@ class RouteReport(Struct, frozen=True):
     traffic: tuple[RouteTraffic, ...] = ()
     outage: str = ""
     """Why no task serves the route."""
+    port_remedy: str = ""
 
     @property
     def url(self) -> str:
@@ -67,6 +69,11 @@ class RouteOverview(Struct, frozen=True):
     generation: str = ""
     warnings: tuple[str, ...] = ()
     """Leftover TXT records of DNS challenges, and unmet `sticky` options. Each has its remedy on a second line."""
+    proxy_remedy: str = ""
+
+    @property
+    def proxy_warnings(self) -> list[Problem]:
+        return [Problem(self.proxy_problem, self.proxy_remedy)] if self.proxy_problem else []
 
 
 def certificate_state(certificate: CertificateStatus | None, now: float) -> CertificateState:
@@ -130,14 +137,17 @@ def remedy_lines(reports: Iterable[RouteReport], now: float) -> list[str]:
     return [escape_line(f"{host}: {remedy}") for host, remedy in remedies if remedy]
 
 
-def port_warnings(reports: Iterable[RouteReport]) -> list[str]:
+def port_warnings(reports: Iterable[RouteReport]) -> list[Problem]:
     """Return one warning for each service and target port that is not served."""
+    unserved = (item for item in reports if item.port_problem)
     return list(
-        dict.fromkeys(f"service {item.service_name}: {item.port_problem}" for item in reports if item.port_problem)
+        dict.fromkeys(
+            Problem(f"service {item.service_name}: {item.port_problem}", item.port_remedy) for item in unserved
+        )
     )
 
 
-def path_warnings(overview: RouteOverview, reports: Iterable[RouteReport]) -> list[str]:
+def path_warnings(overview: RouteOverview, reports: Iterable[RouteReport]) -> list[Problem]:
     """Return a warning for each of `reports` that cannot inherit, or lacks its host's protection without saying so."""
     warnings = inheritance_warnings([report.route for report in overview.routes])
     return [warnings[report.route] for report in reports if report.route in warnings]
@@ -179,7 +189,7 @@ def route_row(report: RouteReport, now: float) -> Row:
         "NextAttemptAt": rfc3339_micros(certificate.next_attempt_at) if certificate.next_attempt_at else "",
         "Error": certificate.error,
         "Remedy": certificate_remedy(report, now),
-        "PortProblem": report.port_problem.partition("\n")[0],
+        "PortProblem": report.port_problem,
         "Outage": report.outage,
         "Options": ", ".join(format_options(route.options)),
         **traffic_row(report.traffic),

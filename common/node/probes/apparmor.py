@@ -5,20 +5,13 @@ Shared by the runtime, which loads the profile (`agent_runtime/container/apparmo
 
 import shutil
 from pathlib import Path
-from typing import NamedTuple
 
 from pyswarm.common.node.probes.id_map import in_user_namespace
 from pyswarm.common.values.system_packages import install_advice
+from pyswarm.proto.errors import Problem
 from pyswarm.proto.model.confinement import DEFAULT_APPARMOR_PROFILE, UNCONFINED
 
 PARSER = "apparmor_parser"
-
-
-class AppArmorObstacle(NamedTuple):
-    """Why containers do not get the default profile although the kernel has AppArmor."""
-
-    reason: str
-    remedy: str
 
 
 class HostAppArmor:
@@ -66,18 +59,18 @@ def confining_profile(label: str | None) -> str:
     return "" if UNCONFINED in (name, mode.removesuffix(")")) else name
 
 
-def find_obstacle(*, loaded: frozenset[str] | None, has_parser: bool, daemon_profile: str) -> AppArmorObstacle | None:
+def find_obstacle(*, loaded: frozenset[str] | None, has_parser: bool, daemon_profile: str) -> Problem | None:
     if daemon_profile:
         # With no_new_privs, the kernel refuses the execve by which a confined process would change its profile.
-        return AppArmorObstacle(
+        return Problem(
             f"the runtime is itself confined by the profile {daemon_profile}, which containers inherit",
             "Start pyswarmd without a profile, for example through its systemd unit.",
         )
     if loaded is None:
-        return AppArmorObstacle(
+        return Problem(
             "/sys/kernel/security/apparmor/profiles cannot be read",
             "Run `mount -t securityfs securityfs /sys/kernel/security`. In a container, its host must allow that.",
         )
     if not has_parser and DEFAULT_APPARMOR_PROFILE not in loaded:
-        return AppArmorObstacle(f"{PARSER} is not installed", install_advice("apparmor"))
+        return Problem(f"{PARSER} is not installed", install_advice("apparmor"))
     return None

@@ -5,19 +5,13 @@
 
 from collections.abc import Iterable
 from ipaddress import IPv4Address
-from typing import NamedTuple
 
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.values.network_address import is_remote_host_address
-from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.errors import InvalidArgument, Problem
 from pyswarm.proto.model.networks import FloatingStatus
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.states import NodeState
-
-
-class FloatingProblem(NamedTuple):
-    message: str
-    remedy: str
 
 
 def parse_floating_address(text: str) -> str:
@@ -46,27 +40,27 @@ def floating_holders(address: str, nodes: Iterable[Node]) -> list[str]:
     return [name for name, status in floating_reports(address, nodes) if status.is_holder]
 
 
-def floating_problem(address: str, nodes: Iterable[Node]) -> FloatingProblem | None:
+def floating_problem(address: str, nodes: Iterable[Node]) -> Problem | None:
     """Return why the address does not reach exactly one node, or None if it does."""
     reports = floating_reports(address, nodes)
     holders = [name for name, status in reports if status.is_holder]
     if len(holders) > 1:
         remedy = "Allow IP protocol 112 (VRRP) between these nodes in every firewall."
-        return FloatingProblem(f"{len(holders)} nodes hold {address}: {', '.join(holders)}", remedy)
+        return Problem(f"{len(holders)} nodes hold {address}: {', '.join(holders)}", remedy)
     problems = [(name, status) for name, status in reports if status.problem]
     # A node that is not a candidate explains the least.
     problems.sort(key=lambda report: (not report[1].has_conflict, not report[1].is_holder, not report[1].lan_address))
     for name, status in problems[:1]:
         if not holders:
-            return FloatingProblem(f"no node holds {address}; node {name}: {status.problem}", status.remedy)
+            return Problem(f"no node holds {address}; node {name}: {status.problem}", status.remedy)
         if status.has_conflict or status.is_holder:
-            return FloatingProblem(f"node {holders[0]} holds {address}; node {name}: {status.problem}", status.remedy)
+            return Problem(f"node {holders[0]} holds {address}; node {name}: {status.problem}", status.remedy)
     if holders:
         return None
     if reports:
         remedy = "Check `pyswarm node ls`, and /var/log/pyswarm/pyswarm-floating.log on the nodes."
-        return FloatingProblem(f"no ready node holds {address}", remedy)
-    return FloatingProblem(
+        return Problem(f"no ready node holds {address}", remedy)
+    return Problem(
         f"no node holds {address}: the nodes of the routing mesh are down, or there are none",
         "Check `pyswarm node ls`, and Mesh Nodes in `pyswarm info`.",
     )

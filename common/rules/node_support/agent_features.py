@@ -7,7 +7,7 @@ adds those that depend on a value. Exclusive mounts have their own filter; see m
 """
 
 from collections.abc import Collection, Sequence
-from typing import Final, NamedTuple
+from typing import Final
 
 from pyswarm.common.rules.node_support.kernel_support import LAYER_LIMITS, USER_NAMESPACES
 from pyswarm.common.rules.node_support.windows import has_windows_paths
@@ -17,6 +17,7 @@ from pyswarm.common.template.actions import actions_in
 from pyswarm.common.template.placeholders import has_placeholder, is_template
 from pyswarm.common.template.spec_texts import container_texts
 from pyswarm.common.values.ports import is_chosen_by_node
+from pyswarm.proto.errors import Problem
 from pyswarm.proto.model.confinement import AUTO
 from pyswarm.proto.model.fields import name_finder
 from pyswarm.proto.model.networks import PROXY_NETWORK_ID
@@ -130,19 +131,12 @@ _KERNEL_DOMAIN_LENGTH_MAX: Final = 64
 _NEW_PROBES: Final = frozenset({"HTTPS", "GRPC"})
 
 
-class MachineRequirement(NamedTuple):
-    """What a task feature needs of the machine. A node without that announces "no-FEATURE": no upgrade would help."""
-
-    cause: str
-    remedy: str
-
-
 MACHINE_REQUIREMENTS: Final = {
-    USER_NAMESPACES: MachineRequirement(
+    USER_NAMESPACES: Problem(
         "user namespaces need Linux 5.19 and must not be turned off",
         "Boot Linux 5.19 or later, check that the sysctl user.max_user_namespaces is not 0, and restart pyswarmd.",
     ),
-    LAYER_LIMITS: MachineRequirement(
+    LAYER_LIMITS: Problem(
         "layer limits need loop devices and mkfs.ext4",
         "Install e2fsprogs, run `modprobe loop`, and restart pyswarmd.",
     ),
@@ -158,7 +152,7 @@ def with_runtime_support(features: Sequence[str], lacks: Collection[str] | None)
     return tuple(f"no-{feature}" if feature in unmet else feature for feature in features)
 
 
-def unmet_requirements(node: Node, missing: Sequence[str]) -> list[MachineRequirement]:
+def unmet_requirements(node: Node, missing: Sequence[str]) -> list[Problem]:
     """Return the reasons for those of the `missing` features that the node's machine rules out."""
     features = node.description.features
     return [needs for name, needs in MACHINE_REQUIREMENTS.items() if name in missing and f"no-{name}" in features]

@@ -78,8 +78,7 @@ def requiring_answer() -> Iterator[None]:
     try:
         yield
     except NoAnswer as error:
-        cause, _, remedy = error.message.partition("\n")
-        raise DeployError(cause, remedy=remedy) from None
+        raise DeployError(error.problem.message, remedy=error.problem.remedy) from None
 
 
 def interaction_of(*, yes: bool = False, timeout: float = Interaction.timeout_seconds) -> Interaction:

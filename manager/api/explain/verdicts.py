@@ -255,7 +255,7 @@ def _remedy(verdict: Verdict, revision: Revision, node: Node, name: str) -> str:
     if verdict.filter == FEATURES and CLUSTER_VOLUMES in verdict.refusal:
         return f"Node {name} cannot have cluster volumes. {INSTALL_REMEDY}"
     if verdict.filter == FEATURES and (unmet := unmet_requirements(node, required_features(revision))):
-        return " ".join(f"Node {name} cannot run it: {item.cause}. {item.remedy}" for item in unmet)
+        return " ".join(f"Node {name} cannot run it: {item.message}. {item.remedy}" for item in unmet)
     if verdict.filter == FEATURES:
         return _features_remedy(verdict.refusal, name)
     if verdict.filter == NAMES[NETWORKS[0]]:

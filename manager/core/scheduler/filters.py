@@ -114,7 +114,7 @@ def _features_refusal(info: NodeInfo, revision: Revision) -> str:
     if CLUSTER_VOLUMES in missing and not info.node.description.runtime:
         return NO_POOL
     if unmet := unmet_requirements(info.node, missing):
-        return unmet[0].cause
+        return unmet[0].message
     return AGENT_VERSION[0] if is_fixed_by_upgrade(info.node, missing) else f"no support for {', '.join(missing)}"
 
 

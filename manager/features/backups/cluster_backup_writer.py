@@ -32,7 +32,7 @@ from pyswarm.manager.features.backups.targets import (
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.errors import NotFound, SwarmError, Unavailable
+from pyswarm.proto.errors import NotFound, Problem, SwarmError, Unavailable
 from pyswarm.proto.model.objects import ClusterImage
 from pyswarm.proto.model.volumes import BackupTarget
 from pyswarm.proto.version import VERSION
@@ -82,23 +82,25 @@ def store_credentials(snapshot: Snapshot, target: BackupTarget) -> dict[str, str
 
 async def back_up_to(
     target: BackupTarget, store: Store, writer: Writer, clock: Clock, images: ImageSaver, *, is_manual: bool = False
-) -> bool:
-    """Make a backup, store its outcome, and return whether the state was saved, even without some of its images.
+) -> Problem | None:
+    """Make a backup and store its outcome. Return why the state was not saved; missing images do not count.
 
     Only a failure to store the outcome is raised.
     """
     async with cluster_repository_lock(target):
         started_at, is_saved = clock.now(), True
         try:
-            error = describe_missing_images(await _upload(target, store, images, clock, is_manual=is_manual))
+            problem = describe_missing_images(await _upload(target, store, images, clock, is_manual=is_manual))
         except SwarmError as failure:
-            error, is_saved = str(failure), False
-        if error:
-            log.warning("failed to back up the cluster", target=target.id, reason=error.partition("\n")[0])
+            problem, is_saved = Problem(failure.message, failure.remedy), False
+        if problem:
+            log.warning("failed to back up the cluster", target=target.id, reason=problem.message)
+
+        error = str(problem) if problem else ""
         await writer.update(
             lambda snapshot: record_cluster_backup(snapshot, target, started_at=started_at, error=error)
         )
-    return is_saved
+    return None if is_saved else problem
 
 
 async def _upload(

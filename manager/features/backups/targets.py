@@ -16,7 +16,7 @@ from pyswarm.manager.core.references.payloads import newest_secret
 from pyswarm.manager.store.changes import Create, Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
-from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
+from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, Problem
 from pyswarm.proto.model.data_locations import DataLocation
 from pyswarm.proto.model.notifications import Destination
 from pyswarm.proto.model.objects import Cluster, Node, Secret, Service
@@ -128,16 +128,16 @@ def is_current_target(snapshot: Snapshot, target: BackupTarget) -> bool:
     return current is not None and current.created_at == target.created_at
 
 
-def describe_missing_images(causes: Mapping[str, str]) -> str:
-    """Return the error, with its remedy, of a backup that lacks the images with these ids; "" if there are none."""
+def describe_missing_images(causes: Mapping[str, str]) -> Problem | None:
+    """Return the problem of a backup that lacks the images with these ids, if there are any."""
     if not causes:
-        return ""
+        return None
     image, cause = next(iter(causes.items()))
     others = f" and {len(causes) - 1} more" if len(causes) > 1 else ""
-    return (
-        f"the backup is incomplete: it has the cluster's state, but lacks the image {image}{others}: {cause}\n"
+    return Problem(
+        f"the backup is incomplete: it has the cluster's state, but lacks the image {image}{others}: {cause}",
         "The leader tries again within 5 minutes. `pyswarm image ls --cluster` shows which nodes hold each image. "
-        "Build or push a lost one again."
+        "Build or push a lost one again.",
     )
 
 

@@ -11,7 +11,7 @@ from pyswarm.manager.features.backups import targets as decide
 from pyswarm.manager.features.backups.cluster_backup_writer import back_up_to, repository_of
 from pyswarm.manager.features.backups.image_saver import ImageSaver
 from pyswarm.proto.codec.messages import to_message
-from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.errors import FailedPrecondition, Problem
 from pyswarm.proto.model.volumes import BackupTarget
 from pyswarm.proto.v1 import backup_targets_pb2 as pb
 from pyswarm.proto.v1 import backup_targets_pb2_grpc
@@ -40,11 +40,12 @@ class BackupTargetsServicer(StoreServicer, backup_targets_pb2_grpc.BackupTargets
         # Store the target before the first backup, so that the backup includes it.
         async with self._writer.serialized():
             await self._writer.update(lambda snapshot: decide.create_target(snapshot, target))
-        target, is_saved = await self._back_up(target.id)
-        if not is_saved:
+        target, failure = await self._back_up(target.id)
+        if failure is not None:
             await self._remove(target.id)
-            message, _, remedy = target.cluster_backup.error.partition("\n")
-            raise FailedPrecondition(f"backup target {target.id} was not created: {message}", remedy=remedy)
+            raise FailedPrecondition(
+                f"backup target {target.id} was not created: {failure.message}", remedy=failure.remedy
+            )
         return to_message(target, pb.BackupTarget)
 
     async def ListBackupTargets(
@@ -77,10 +78,10 @@ class BackupTargetsServicer(StoreServicer, backup_targets_pb2_grpc.BackupTargets
                 remedy="Check the URL and the credentials, and that the managers can reach it.",
             ) from error
 
-    async def _back_up(self, name: str) -> tuple[BackupTarget, bool]:
+    async def _back_up(self, name: str) -> tuple[BackupTarget, Problem | None]:
         target = decide.target_named(self._store.view, name)
-        is_saved = await back_up_to(target, self._store, self._writer, self._clock, self._images, is_manual=True)
-        return decide.target_named(self._store.view, name), is_saved
+        failure = await back_up_to(target, self._store, self._writer, self._clock, self._images, is_manual=True)
+        return decide.target_named(self._store.view, name), failure
 
     async def _remove(self, name: str) -> None:
         async with self._writer.serialized():

@@ -23,6 +23,7 @@ from pyswarm.manager.core.volumes.locations import follows_volumes
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.raft.status import MemberReport
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.errors import Problem
 from pyswarm.proto.model.health import HealthReason, HealthState
 from pyswarm.proto.model.objects import Node, Service
 from pyswarm.proto.model.reboots import RebootOperation
@@ -40,11 +41,6 @@ class ClusterHealth(NamedTuple):
     voter_ids: frozenset[str]
     current_voter_ids: frozenset[str]
     stale_standbys: tuple[str, ...] = ()
-
-
-class Obstacle(NamedTuple):
-    reason: str
-    remedy: str
 
 
 def cluster_health(
@@ -65,22 +61,22 @@ def turn_order(health: ClusterHealth, node: Node) -> tuple[bool, bool, str, str]
     return node.id in health.voter_ids, node.id == health.leader_id, node_name(node), node.id
 
 
-def refusal(snapshot: Snapshot, node: Node, health: ClusterHealth, *, now: float) -> Obstacle | None:
+def refusal(snapshot: Snapshot, node: Node, health: ClusterHealth, *, now: float) -> Problem | None:
     """Return why the node cannot be rebooted, however long the operation waits."""
     if REBOOTS not in node.description.features or not node.description.instance_id:
-        return Obstacle(
+        return Problem(
             "it does not accept reboot requests",
             "Allow reboots in its config.toml. Otherwise drain it and reboot it by hand.",
         )
     if node.id in health.voter_ids:
         voters = len(health.voter_ids)
         if voters > 1 and not is_majority(voters - 1, of=voters):
-            return Obstacle(
+            return Problem(
                 "it is one of two managers, and the cluster has no quorum without it",
                 "Promote a third manager with `pyswarm node promote NODE`.",
             )
         if snapshot.cluster is not None and snapshot.cluster.spec.autolock:
-            return Obstacle(
+            return Problem(
                 "it is a manager, and autolock would keep it locked after its boot",
                 "Drain it, reboot it by hand and run `pyswarm unlock` on it.",
             )
@@ -88,7 +84,7 @@ def refusal(snapshot: Snapshot, node: Node, health: ClusterHealth, *, now: float
         order = DrainOrder(snapshot, node, now=now)
         replicas = ((service, task) for service, task in order.tasks() if task.is_live and service.spec.mode.replicated)
         if name := min((s.spec.name for s, task in replicas if _has_data(s) or order.is_bound(s, task)), default=""):
-            return Obstacle(
+            return Problem(
                 f"it is paused, so service {name} could not start again there, and cannot move",
                 f"Run `pyswarm node update --availability active {node.id}` first.",
             )
@@ -102,43 +98,41 @@ def degraded_service_ids(snapshot: Snapshot, *, now: float) -> tuple[str, ...]:
     return tuple(service.id for service in services if any(map(_is_stuck, assessor.assess(service).slots)))
 
 
-def last_replicas_refusal(
-    snapshot: Snapshot, node: Node, degraded_ids: Iterable[str], *, now: float
-) -> Obstacle | None:
+def last_replicas_refusal(snapshot: Snapshot, node: Node, degraded_ids: Iterable[str], *, now: float) -> Problem | None:
     """A service that cannot start its other replicas may be unable to start these again."""
     for service in filter(None, map(snapshot.service, degraded_ids)):
         assessment = Assessor(snapshot, now=now).assess(service)
         ready = (task for slot in assessment.slots if slot.is_filled for task in slot.live if is_ready(task))
         if {task.node_id for task in (*assessment.steady, *ready)} == {node.id} and not _is_starting(assessment):
             name = service.spec.name
-            return Obstacle(
+            return Problem(
                 f"it has the last running replicas of service {name}, whose other tasks do not run",
                 f"`pyswarm why {name}` explains it. Repair the service, or scale it to the replicas that run.",
             )
     return None
 
 
-def node_obstacles(snapshot: Snapshot, operation: RebootOperation, health: ClusterHealth) -> Iterator[Obstacle]:
+def node_obstacles(snapshot: Snapshot, operation: RebootOperation, health: ClusterHealth) -> Iterator[Problem]:
     """Yield the managers and nodes that must recover before another node goes down."""
     not_ready: list[Node] = []
     for node in snapshot.nodes():
         is_manager = Role.MANAGER in (node.role, node.spec.role) or node.id in health.voter_ids
         if is_manager and (node.id not in health.current_voter_ids or node.spec.role is not Role.MANAGER):
-            yield Obstacle(f"manager {node_name(node)} is not an up-to-date voter", "`pyswarm raft status` shows why.")
+            yield Problem(f"manager {node_name(node)} is not an up-to-date voter", "`pyswarm raft status` shows why.")
         is_excused = node.status.has_left or node.id in operation.down_node_ids
         if node.status.state is not NodeState.READY and not is_excused:
             not_ready.append(node)
     for node in not_ready:
-        yield Obstacle(f"node {node_name(node)} is not ready", f"`pyswarm why {node.id}` explains it.")
+        yield Problem(f"node {node_name(node)} is not ready", f"`pyswarm why {node.id}` explains it.")
 
 
-def member_obstacle(snapshot: Snapshot, node: Node, *, now: float) -> Obstacle | None:
+def member_obstacle(snapshot: Snapshot, node: Node, *, now: float) -> Problem | None:
     """Return a member on another node that must be up before the node's members of the same group go down."""
     slots = {task.service_id: task.slot for task in snapshot.tasks_of_node(node.id) if is_ready(task)}
     for service in filter(None, map(snapshot.service, sorted(slots))):
         blocker = MemberGate(snapshot, service, now=now).blocker(slots[service.id], ignored_node_id=node.id)
         if blocker is not None:
-            return Obstacle(
+            return Problem(
                 f"{blocker.problem}, and the node has member {service.spec.name} of the same group",
                 f"First {blocker.remedy}, or set `deploy.member_group: none` if they need no quorum.",
             )
@@ -147,14 +141,14 @@ def member_obstacle(snapshot: Snapshot, node: Node, *, now: float) -> Obstacle |
 
 def cluster_obstacles(
     snapshot: Snapshot, operation: RebootOperation, health: ClusterHealth, *, now: float
-) -> Iterator[Obstacle]:
+) -> Iterator[Problem]:
     """Yield everything that must recover between two nodes, the cheapest checks first.
 
     The proxy of routes is a service, whose tasks run only once they pass their health check.
     """
     yield from node_obstacles(snapshot, operation, health)
     for name in health.stale_standbys:
-        yield Obstacle(f"the standby of volume {name} is not current", f"`pyswarm volume inspect {name}` shows why.")
+        yield Problem(f"the standby of volume {name} is not current", f"`pyswarm volume inspect {name}` shows why.")
     assessor = Assessor(snapshot, now=now)
     for service in filter(None, map(snapshot.service, operation.degraded_service_ids)):
         if _is_starting(assessor.assess(service)):
@@ -174,7 +168,7 @@ def cluster_obstacles(
 
 def stability_obstacles(
     snapshot: Snapshot, operation: RebootOperation, *, created_before: float, now: float
-) -> Iterator[Obstacle]:
+) -> Iterator[Problem]:
     """Yield the services that a turn may have sent into a crash loop, which the next turn would then excuse."""
     assessor, excused_ids = Assessor(snapshot, now=now), frozenset(operation.degraded_service_ids)
     for service in snapshot.services():
@@ -201,8 +195,8 @@ def has_stranded_task(snapshot: Snapshot, node: Node, excused_ids: Container[str
     return False
 
 
-def service_obstacle(service: Service, state: str) -> Obstacle:
-    return Obstacle(f"service {service.spec.name} {state}", f"`pyswarm why {service.spec.name}` explains it.")
+def service_obstacle(service: Service, state: str) -> Problem:
+    return Problem(f"service {service.spec.name} {state}", f"`pyswarm why {service.spec.name}` explains it.")
 
 
 def down_node_ids(snapshot: Snapshot) -> tuple[str, ...]:

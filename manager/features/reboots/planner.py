@@ -25,7 +25,6 @@ from pyswarm.manager.core.tasks.node_reboots import holds, may_lift_drain
 from pyswarm.manager.core.tasks.placement import is_drained, is_lost
 from pyswarm.manager.features.reboots.checks import (
     ClusterHealth,
-    Obstacle,
     cluster_obstacles,
     degraded_service_ids,
     has_stranded_task,
@@ -40,6 +39,7 @@ from pyswarm.manager.features.reboots.checks import (
 from pyswarm.manager.features.reboots.requests import NOT_REQUIRED, plan_window, restore_availability, with_result
 from pyswarm.manager.store.changes import Change, Expect, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.errors import Problem
 from pyswarm.proto.model.objects import Node, Service, Task
 from pyswarm.proto.model.reboots import (
     REBOOTS_ID,
@@ -205,7 +205,7 @@ class _Turn:
         obstacle = refusal(self._snapshot, node, self._health, now=self._now) or last_replicas_refusal(
             self._snapshot, node, self._operation.degraded_service_ids, now=self._now
         )
-        return "" if obstacle is None else f"{obstacle.reason}. {obstacle.remedy}"
+        return "" if obstacle is None else f"{obstacle.message}. {obstacle.remedy}"
 
     # -- the phases
 
@@ -254,9 +254,9 @@ class _Turn:
             if obstacle is not None and now >= deadline - margin_seconds and not now < started_at < math.inf:
                 if slowest is not None and now < started_at:
                     obstacle = service_obstacle(slowest, "did not move within the node's drain timeout")
-                return self._stop(obstacle.reason, f"{obstacle.remedy} {CONTINUE_REMEDY}")
+                return self._stop(obstacle.message, f"{obstacle.remedy} {CONTINUE_REMEDY}")
         if obstacle is None and tasks_left_on(snapshot, node.id):
-            obstacle = Obstacle("tasks are still leaving the node", f"`pyswarm node ps {node.id}` lists them.")
+            obstacle = Problem("tasks are still leaving the node", f"`pyswarm node ps {node.id}` lists them.")
         if obstacle is not None:
             return self._wait(obstacle, WAIT_SECONDS + node.spec.drain_timeout_seconds)
         unchanged = Expect("node", node.id, node.version)
@@ -298,18 +298,18 @@ class _Turn:
         instance_id = self._node.description.instance_id
         return bool(self._step.instance_id and instance_id) and instance_id != self._step.instance_id
 
-    def _own_obstacle(self) -> Obstacle | None:
+    def _own_obstacle(self) -> Problem | None:
         if self._node.status.state is not NodeState.READY:
-            return Obstacle("it is not ready", f"`pyswarm why {self._node.id}` explains it.")
+            return Problem("it is not ready", f"`pyswarm why {self._node.id}` explains it.")
         if operation := volume_operation_on(self._snapshot, self._node.id):
-            return Obstacle(operation, "Wait for it to end.")
+            return Problem(operation, "Wait for it to end.")
         return None
 
-    def _leadership_obstacle(self) -> Obstacle | None:
+    def _leadership_obstacle(self) -> Problem | None:
         self._must_hand_over = self._node.id == self._health.leader_id and len(self._health.voter_ids) > 1
         if not self._must_hand_over:
             return None
-        return Obstacle("it has yet to hand over its leadership", "`pyswarm raft status` shows the managers.")
+        return Problem("it has yet to hand over its leadership", "`pyswarm raft status` shows the managers.")
 
     def _services_of(self, tasks: list[Task]) -> list[Service]:
         return list(filter(None, map(self._snapshot.service, sorted({task.service_id for task in tasks}))))
@@ -359,11 +359,11 @@ class _Turn:
         why = f"the tasks left on node {self._step.hostname} cannot run elsewhere"
         return _commit(self._reboots, operation, why, Update(node))
 
-    def _wait(self, obstacle: Obstacle, seconds: float = WAIT_SECONDS) -> Plan:
+    def _wait(self, obstacle: Problem, seconds: float = WAIT_SECONDS) -> Plan:
         if not self._is_overdue(seconds):
-            return self._report(obstacle.reason)
+            return self._report(obstacle.message)
         self._must_hand_over = False
-        reason = f"after {seconds / 60:.0f} minutes, {obstacle.reason}"
+        reason = f"after {seconds / 60:.0f} minutes, {obstacle.message}"
         return self._stop(reason, f"{obstacle.remedy} {CONTINUE_REMEDY}")
 
     def _report(self, message: str) -> Plan:

@@ -10,7 +10,6 @@ from pyswarm.manager.core.tasks.node_reboots import current_operation, holds
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.features.reboots.checks import (
     ClusterHealth,
-    Obstacle,
     degraded_service_ids,
     down_node_ids,
     last_replicas_refusal,
@@ -23,6 +22,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import (
     FailedPrecondition,
     InvalidArgument,
+    Problem,
     no_such_object,
 )
 from pyswarm.proto.model.objects import Node
@@ -67,9 +67,9 @@ def new_operation(
         elif (obstacle := _start_refusal(snapshot, node, health, degraded_ids, now)) is None:
             pending_ids.append(node.id)
         elif node_ids is not None:
-            raise FailedPrecondition(f"node {name} cannot be rebooted: {obstacle.reason}", remedy=obstacle.remedy)
+            raise FailedPrecondition(f"node {name} cannot be rebooted: {obstacle.message}", remedy=obstacle.remedy)
         elif not node.status.has_left:
-            results.append(RebootResult(node.id, name, f"{obstacle.reason}. {obstacle.remedy}"))
+            results.append(RebootResult(node.id, name, f"{obstacle.message}. {obstacle.remedy}"))
     return RebootOperation(
         id=id,
         state=RebootState.RUNNING,
@@ -162,9 +162,9 @@ def with_result(operation: RebootOperation, skip_reason: str) -> RebootOperation
 
 def _start_refusal(
     snapshot: Snapshot, node: Node, health: ClusterHealth, degraded_ids: Sequence[str], now: float
-) -> Obstacle | None:
+) -> Problem | None:
     if is_lost(node):
-        return Obstacle("it is down", f"`pyswarm why {node.id}` explains it.")
+        return Problem("it is down", f"`pyswarm why {node.id}` explains it.")
     return refusal(snapshot, node, health, now=now) or last_replicas_refusal(snapshot, node, degraded_ids, now=now)
 
 

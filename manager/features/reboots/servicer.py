@@ -93,7 +93,7 @@ def _preview(snapshot: Snapshot, operation: RebootOperation, health: ClusterHeal
     obstacle = next(cluster_obstacles(snapshot, operation, health, now=now), None)
     preview = pb.RebootPreview(
         skipped=[to_message(result, pb.RebootResult) for result in operation.results],
-        waits_for="" if obstacle is None else obstacle.reason,
+        waits_for="" if obstacle is None else obstacle.message,
         degraded_services=_degraded_names(snapshot, operation),
     )
     for position, node in enumerate(filter(None, map(snapshot.node, operation.pending_node_ids))):

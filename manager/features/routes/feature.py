@@ -65,11 +65,12 @@ def _stack_warnings(snapshot: Snapshot, write: StackWrite) -> Iterable[str]:
     if not _has_routes(write.specs):
         return ()
     lost = lost_protection_warnings(snapshot, write.stack, write.specs)
-    notices = filter(None, [maintenance_notice(snapshot, write.stack)])
+    notices = map(str, filter(None, [maintenance_notice(snapshot, write.stack)]))
     if write.is_rollback:  # the client does not know these specs, so it cannot have asked for their warnings
         return (*lost, *protection_warnings(snapshot, write.specs), *notices)
     # `up` asks for no warnings about unchanged specs. It writes in stages, so a closed route may yet get its source.
-    paths = [text for route, text in path_warnings(routes_after(snapshot, write.specs)).items() if not is_closed(route)]
+    by_route = path_warnings(routes_after(snapshot, write.specs))
+    paths = [str(problem) for route, problem in by_route.items() if not is_closed(route)]
     return (*certificate_notices(snapshot, write.plan, write.stack), *lost, *paths, *notices)
 
 

@@ -16,7 +16,7 @@ from pyswarm.manager.features.routes.checks import check_option_size
 from pyswarm.manager.features.routes.table import all_routes
 from pyswarm.manager.store.changes import Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Problem
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.routes import MAINTENANCE_PAGE_BYTES_MAX, Maintenance
 
@@ -103,9 +103,11 @@ def open_port_warnings(snapshot: Snapshot, stack: str) -> Iterator[str]:
                 )
 
 
-def maintenance_notice(snapshot: Snapshot, name: str) -> str:
-    """Return a reminder with its remedy on a second line, or "" if the stack is not in maintenance."""
+def maintenance_notice(snapshot: Snapshot, name: str) -> Problem | None:
+    """Return a reminder if the stack is in maintenance."""
     stack = snapshot.stack(name)
     if stack is None or stack.maintenance is None:
-        return ""
-    return f"{describe_maintenance(name, stack.maintenance)}\nTo end it, run `pyswarm stack maintenance off {name}`."
+        return None
+    return Problem(
+        describe_maintenance(name, stack.maintenance), f"To end it, run `pyswarm stack maintenance off {name}`."
+    )

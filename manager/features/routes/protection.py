@@ -28,7 +28,7 @@ from pyswarm.manager.features.routes.table import ServiceRoute, all_routes, rout
 from pyswarm.manager.hidden_names import mask_names
 from pyswarm.manager.store.kinds import name_key
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.errors import InvalidArgument, NotFound, ResourceExhausted
+from pyswarm.proto.errors import InvalidArgument, NotFound, Problem, ResourceExhausted
 from pyswarm.proto.model.objects import STACK_LABEL, VERSION_OF_LABEL, Service
 from pyswarm.proto.model.routes import Route
 from pyswarm.proto.model.spec import ServiceSpec
@@ -50,14 +50,14 @@ def password_files(snapshot: Snapshot, routes: Sequence[ServiceRoute]) -> dict[s
     return files
 
 
-def password_problem(snapshot: Snapshot, route: Route) -> str:
-    """Return why the route's secret closes it, with the remedy on a second line, or ""."""
+def password_problem(snapshot: Snapshot, route: Route) -> Problem | None:
+    """Return why the route's secret closes it."""
     if name := route.options.basic_auth:
         try:
             _password_file(snapshot, name, subject=f"its basic_auth secret {name}")
         except (InvalidArgument, NotFound) as error:
-            return f"route {format_address(route)} is closed: {error.message}\n{error.remedy}"
-    return ""
+            return Problem(f"route {format_address(route)} is closed: {error.message}", error.remedy)
+    return None
 
 
 def check_protection(
@@ -113,18 +113,18 @@ def protection_warnings(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> lis
     for route, service in routes:
         by_service[service.spec.name].append(route)
     specs = [replace(s, endpoint_spec=replace(s.endpoint_spec, routes=tuple(by_service[s.name]))) for s in specs]
-    warnings = [*path_warnings(routes).values(), *_removal_warnings(snapshot, specs)]
+    warnings = [*map(str, path_warnings(routes).values()), *_removal_warnings(snapshot, specs)]
     warnings += (text for spec in specs for text in _bypass_warnings(spec))
     if len(warnings) > _WARNINGS_MAX:
         warnings[_WARNINGS_MAX:] = [f"{len(warnings) - _WARNINGS_MAX} more warnings about protected routes are omitted"]
     return warnings
 
 
-def path_warnings(routes: Sequence[ServiceRoute]) -> dict[Route, str]:
+def path_warnings(routes: Sequence[ServiceRoute]) -> dict[Route, Problem]:
     """Return the `inheritance_warnings` for the hosts that the written specs cover. `routes` is from `routes_after`."""
     hosts, stacks = {r.host for r, s in routes if not s.id}, {s.stack for _, s in routes if not s.id}
     warnings = inheritance_warnings([route for route, service in routes if service.stack in stacks])
-    return {route: text for route, text in warnings.items() if hosts & {route.host, wildcard_of(route.host)}}
+    return {route: each for route, each in warnings.items() if hosts & {route.host, wildcard_of(route.host)}}
 
 
 def _password_file(snapshot: Snapshot, name: str, *, subject: str, stack: str = "") -> PasswordFile:

@@ -42,7 +42,7 @@ from pyswarm.manager.store.formats import check_writable
 from pyswarm.manager.store.kinds import YES
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.codec.messages import check_understood, from_message, to_message
-from pyswarm.proto.errors import Unavailable
+from pyswarm.proto.errors import Problem, Unavailable
 from pyswarm.proto.model.networks import PROXY_NETWORK_ID
 from pyswarm.proto.model.objects import Network
 from pyswarm.proto.model.route_traffic import RouteTraffic
@@ -165,8 +165,10 @@ def _route_list(
     snapshot: Snapshot, rights: Rights, reports: Sequence[ProxyReport], now: float
 ) -> pb.ListRoutesResponse:
     routes = with_shared_certificates(snapshot, [r for r in all_routes(snapshot) if rights.can_see(r.service)])
+    response = pb.ListRoutesResponse()
     with rights.masking_errors():
-        response = pb.ListRoutesResponse(proxy_problem=rights.mask(proxy_problem(snapshot, now=now)) if routes else "")
+        if routes and (of_proxy := proxy_problem(snapshot, now=now)):
+            response.proxy_problem, response.proxy_remedy = rights.mask(of_proxy.message), rights.mask(of_proxy.remedy)
     for report in reports:
         response.proxy_tasks.append(
             to_message(replace(report.status, error=rights.mask(report.status.error)), pb.ProxyTaskStatus)
@@ -175,7 +177,7 @@ def _route_list(
     statuses = [(item, certificate_status(snapshot, item.route, now=now)) for item in routes]
     response.warnings.extend(removal_warnings(snapshot, rights.scope.has_host if rights.scope else lambda _: True))
     visible_ids = {service.id for _, service in routes}
-    response.warnings.extend(text for id, text in sticky_problems(snapshot, now=now).items() if id in visible_ids)
+    response.warnings.extend(str(each) for id, each in sticky_problems(snapshot, now=now).items() if id in visible_ids)
     pending = pending_routes(snapshot, statuses)
     ports = proxy_ports(proxy_settings(snapshot))
     healths = route_health(snapshot, routes, now=now)
@@ -183,12 +185,14 @@ def _route_list(
     for (route, service), status in statuses:
         maintenance = in_maintenance.get(route)
         outage, problem = (health.outage, health.port_problem) if (health := healths.get(route)) else ("", None)
+        of_route = password_problem(snapshot, route) or problem or Problem("")
         response.routes.add(
             route=to_message(route, types_pb2.Route),
             service_id=service.id,
             service_name=service.spec.name,
             certificate=None if status is None else to_message(status, pb.CertificateStatus),
-            port_problem=password_problem(snapshot, route) or (problem.text if problem else ""),
+            port_problem=of_route.message,
+            port_remedy=of_route.remedy,
             outage=rights.mask(outage),
             maintenance=None if maintenance is None else pb.Maintenance(user=maintenance.user, since=maintenance.since),
             is_pending=route in pending,

@@ -22,7 +22,7 @@ from pyswarm.manager.features.routes.protection import password_problem
 from pyswarm.manager.features.routes.table import ServiceRoute, all_routes
 from pyswarm.manager.features.routes.task_pools import is_sticky, sticky_problems
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.errors import AlreadyExists
+from pyswarm.proto.errors import AlreadyExists, Problem
 from pyswarm.proto.model.routes import PROXY_NAME, CertificateStatus, Route
 from pyswarm.proto.model.states import UpdateState
 
@@ -32,25 +32,25 @@ EXPLAINED_ROUTES_MAX: Final = 10
 _REMEDY: Final = f"See `pyswarm why {PROXY_NAME}`; `pyswarm proxy update` changes its image and constraints."
 
 
-def proxy_problem(snapshot: Snapshot, *, now: float) -> str:
-    """Return why the proxy does not serve the routes as configured, with any remedy on a second line, or ""."""
+def proxy_problem(snapshot: Snapshot, *, now: float) -> Problem | None:
+    """Return why the proxy does not serve the routes as configured."""
     if not has_routes(snapshot):
-        return ""
+        return None
     service = proxy_service(snapshot)
     if service is None:
         try:
             check_proxy_can_run(snapshot)
         except AlreadyExists as error:
-            return f"{error.message}\n{error.remedy}"
-        return "the proxy is being created"
+            return Problem(error.message, error.remedy)
+        return Problem("the proxy is being created")
     assessment = Assessor(snapshot, now=now).assess(service)
     health = assessment.health
     if snapshot.running_of_service(service.id):
         is_paused = service.update_status.state is UpdateState.PAUSED
-        return f"the proxy's update is paused: {service.update_status.message}\n{_REMEDY}" if is_paused else ""
+        return Problem(f"the proxy's update is paused: {service.update_status.message}", _REMEDY) if is_paused else None
     if not health.is_problem and not any(slot.task.status.err for slot in assessment.slots):
-        return "the proxy is starting"
-    return f"no task of the proxy is running: {health.cause or health.message}\n{_REMEDY}"
+        return Problem("the proxy is starting")
+    return Problem(f"no task of the proxy is running: {health.cause or health.message}", _REMEDY)
 
 
 def pending_routes(snapshot: Snapshot, routes: Sequence[tuple[ServiceRoute, CertificateStatus | None]]) -> set[Route]:
@@ -88,17 +88,18 @@ def with_route_facts(snapshot: Snapshot, explanation: Explanation, now: float) -
         for route, item in pending_handovers(snapshot).items()
         if item.successor.id == explanation.id
     ][:EXPLAINED_ROUTES_MAX]
-    texts = [password_problem(snapshot, route) for route, _ in explained]
-    texts.append(maintenance_notice(snapshot, service.stack))
+    found = [password_problem(snapshot, route) for route, _ in explained]
+    found.append(maintenance_notice(snapshot, service.stack))
     if any(map(is_sticky, routes)):
-        texts.append(sticky_problems(snapshot, now=now).get(explanation.id, ""))
-    route_problems = [text.partition("\n") for text in texts if text]
-    facts += [cause for cause, _, _ in route_problems]
-    problem, _, proxy_remedy = proxy_problem(snapshot, now=now).partition("\n")
-    if problem:
-        facts.append(problem)
+        found.append(sticky_problems(snapshot, now=now).get(explanation.id))
+    route_problems = list(filter(None, found))
+    facts += [problem.message for problem in route_problems]
+    proxy_remedy = ""
+    if problem := proxy_problem(snapshot, now=now):
+        facts.append(problem.message)
+        proxy_remedy = problem.remedy
     remedies = dict.fromkeys(filter(None, [proxy_remedy, *(status.remedy for _, status in explained if status)]))
-    remedies |= dict.fromkeys(remedy for _, _, remedy in route_problems)
+    remedies |= dict.fromkeys(problem.remedy for problem in route_problems)
     return replace(explanation, facts=(*explanation.facts, *facts), remedies=(*explanation.remedies, *remedies))
 
 

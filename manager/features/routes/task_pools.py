@@ -17,6 +17,7 @@ from pyswarm.manager.features.routes.htpasswd import PasswordFile
 from pyswarm.manager.features.routes.protection import password_files
 from pyswarm.manager.features.routes.table import all_routes
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.errors import Problem
 from pyswarm.proto.model.health import HealthState
 from pyswarm.proto.model.networks import PROXY_NETWORK_ID
 from pyswarm.proto.model.objects import Service, Task
@@ -54,17 +55,19 @@ def with_task_pools(
     return [pooled.get(backend, backend) for backend in backends]
 
 
-def sticky_problems(snapshot: Snapshot, *, now: float) -> dict[str, str]:
-    """Return a warning, with its remedy on a second line, by the id of each service whose pool does not fit."""
+def sticky_problems(snapshot: Snapshot, *, now: float) -> dict[str, Problem]:
+    """Return a warning by the id of each service whose pool does not fit."""
     routes = all_routes(snapshot)
     backends = [Backend(route, backend_address(service)) for route, service in routes]
     if not any(is_sticky(backend.route) for backend in backends):
         return {}
     backends = with_task_pools(snapshot, backends, password_files(snapshot, routes), now=now)
     return {
-        service.id: f"service {service.spec.name} is balanced without a sticky cookie: the proxy's list of "
-        "the tasks of all sticky routes is full\n"
-        "Run fewer replicas of sticky services, or remove `sticky` from the routes that do not need it."
+        service.id: Problem(
+            f"service {service.spec.name} is balanced without a sticky cookie: the proxy's list of "
+            "the tasks of all sticky routes is full",
+            "Run fewer replicas of sticky services, or remove `sticky` from the routes that do not need it.",
+        )
         for (route, service), backend in zip(routes, backends, strict=True)
         if is_sticky(route) and backend.address and backend.pool is None
     }

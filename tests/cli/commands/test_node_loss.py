@@ -8,11 +8,10 @@ import pytest
 from lib.fakes.live_manager import LiveManager, live_manager
 from lib.specs.builders import a_node
 
-from pyswarm.cli.doctor.facts import Problem
 from pyswarm.cli.doctor.redundancy_findings import redundancy_findings
 from pyswarm.cli.view.cluster.node_loss import cost_warnings, demotion_note, loss_text, single_points_text
 from pyswarm.manager.api.control.servicer import ControlServicer
-from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.errors import FailedPrecondition, Problem
 from pyswarm.proto.model.node_loss import DataImpact, NodeLoss, NodeLossReport, QuorumImpact, ServiceImpact
 from pyswarm.proto.model.states import NodeState, Role
 

@@ -368,7 +368,7 @@ def test_route_ls_warns_once_of_a_port_that_is_not_served(pyswarm: Any, routes: 
     problem = "nothing listens on 8000; the task listens on 80"
     statuses = [
         pb.RouteStatus(
-            route={"host": host, "target_port": 8000}, service_name="web", port_problem=f"{problem}\nFix it."
+            route={"host": host, "target_port": 8000}, service_name="web", port_problem=problem, port_remedy="Fix it."
         )
         for host in ("shop.test", "www.shop.test")
     ]

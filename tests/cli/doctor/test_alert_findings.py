@@ -7,8 +7,9 @@ from lib.volumes.backup_samples import ALL_VOLUMES, NOW
 from msgspec.structs import replace
 
 from pyswarm.cli.doctor.alert_findings import CHECKS, alert_findings
-from pyswarm.cli.doctor.facts import Facts, Problem
+from pyswarm.cli.doctor.facts import Facts
 from pyswarm.common.alerts.catalogue import RULES
+from pyswarm.proto.errors import Problem
 from pyswarm.proto.model.routes import Route, RouteOptions
 from pyswarm.proto.v1.alerts_pb2 import AlertStatus, FailedDelivery, ListAlertsResponse
 from pyswarm.proto.v1.notifications_pb2 import Destination

@@ -96,11 +96,11 @@ def test_every_place_gives_the_same_answer() -> None:
     assert ELSEWHERE in explanation.facts
 
     reports = [
-        RouteReport(Route(), "", "web", None, each.port_problem)
+        RouteReport(Route(), "", "web", None, each.port_problem, port_remedy=each.port_remedy)
         for each in _route_list(snapshot, UNRESTRICTED, (), 0).routes
     ]
     assert [route_row(report, 0)["PortProblem"] for report in reports] == ["", ELSEWHERE]
-    assert port_warnings(reports * 2) == [f"service web: {ELSEWHERE}\n{explanation.remedies[0]}"]
+    assert port_warnings(reports * 2) == [(f"service web: {ELSEWHERE}", explanation.remedies[0])]
 
     _, health, counts = TaskCounter(snapshot, UNRESTRICTED, now=PORT_WAIT_SECONDS).of_service(service)
     assert (counts.not_serving, counts.port_problem) == (1, ELSEWHERE)

@@ -120,7 +120,7 @@ def _outage_alerts(
 def _proxy_alerts(snapshot: Snapshot, reports: Sequence[ProxyReport], now: float) -> Findings:
     tasks, proxy = serving_tasks(snapshot), proxy_service(snapshot)
     if problem := proxy_problem(snapshot, now=now):
-        cause, _, remedy = problem.partition("\n")
+        cause, remedy = problem.message, problem.remedy
         alert = new_alert("PyswarmProxyDown", CLUSTER, cause=without_secrets(cause, proxy) if proxy else cause)
         lost_node_ids = [task.node_id for task in tasks if is_lost(snapshot.node(task.node_id))]
         if proxy is not None and not snapshot.running_of_service(proxy.id):

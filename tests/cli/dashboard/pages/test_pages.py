@@ -243,7 +243,9 @@ def test_the_volumes_page_asks_no_node_before_it_shows_the_local_volumes() -> No
 def test_a_route_whose_port_is_not_served_is_a_problem() -> None:
     cluster = samples.healthy_cluster()
     overview = sample_routes(cluster.view.now)
-    reports = tuple(replace(each, port_problem="nothing listens on 8000\nFix it.") for each in overview.routes)
+    reports = tuple(
+        replace(each, port_problem="nothing listens on 8000", port_remedy="Fix it.") for each in overview.routes
+    )
     text = show(replace(cluster, routes=replace(overview, routes=reports)), "/routes?show=problems").text
     assert re.search(r"shop.example shop_web:8000 Not serving .*?Valid .*? nothing listens on 8000. Fix it.", text)
 

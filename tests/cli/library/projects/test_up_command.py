@@ -115,6 +115,6 @@ async def test_up_waits_for_the_proxys_reload_but_only_notes_a_public_certificat
 
 
 async def test_up_fails_with_the_cause_if_the_proxy_does_not_serve_a_route(monkeypatch: pytest.MonkeyPatch):
-    broken = overview(is_pending=True, proxy_problem="no such image\nChange it.")
+    broken = overview(is_pending=True, proxy_problem="no such image", proxy_remedy="Change it.")
     with pytest.raises(FailedPrecondition, match=r"does not serve https://shop\.example after 0 s: no such image"):
         await wait_for_routes(monkeypatch, broken, timeout_seconds=0)

@@ -84,7 +84,7 @@ class Leader:
         await self.writer.write([Create(IMAGE), Create(a_service(image=IMAGE.id, version=0))])
 
     async def back_up(self) -> bool:
-        return await back_up_to(self.target, self.store, self.writer, self.clock, self.images)
+        return await back_up_to(self.target, self.store, self.writer, self.clock, self.images) is None
 
     def backup_files(self) -> list[Path]:
         return sorted(Path(self.url, "cluster/snapshots").iterdir())

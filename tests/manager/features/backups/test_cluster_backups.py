@@ -123,7 +123,7 @@ async def test_the_state_is_backed_up_during_a_long_upload_of_images(monkeypatch
     monkeypatch.setattr(cluster_backup_writer, "needed_images", lambda _: [image])
     monkeypatch.setattr(cluster_backup_writer, "_write_file", lambda *_: versions.append(store.view.version))
     before = store.view.version
-    assert await cluster_backup_writer.back_up_to(
+    assert not await cluster_backup_writer.back_up_to(
         backup_targets.target_named(store.view, "nas"), store, writer, clock, NO_HOLDERS
     )
     # Only the last one may prune: it would delete the drafts of the upload.

@@ -142,10 +142,10 @@ def test_a_broken_image_stays_reported_while_the_old_tasks_get_new_routes() -> N
     world.update(routed("shop_web", "new.test"))
     settle(world)
     assert world.tasks(PROXY_NAME) == tasks
-    assert "update is paused" in proxy_problem(world.snapshot, now=world.clock.now())
+    assert "update is paused" in proxy_problem(world.snapshot, now=world.clock.now()).message
     world.apply(update_proxy(world.snapshot, PROXY.spec, ["image"]).changes)
     settle(world)
-    assert (world.running(PROXY_NAME), proxy_problem(world.snapshot, now=world.clock.now())) == (running, "")
+    assert (world.running(PROXY_NAME), proxy_problem(world.snapshot, now=world.clock.now())) == (running, None)
 
 
 def test_rolling_back_a_restart_leaves_no_gap() -> None:
@@ -215,7 +215,7 @@ def test_an_automatic_rollback_restores_a_route_unless_its_host_is_taken() -> No
 
 
 def test_a_proxy_without_a_node_says_why() -> None:
-    assert "no task of the proxy is running: no suitable node" in proxy_problem(routed_world(0).snapshot, now=0)
+    assert "no task of the proxy is running: no suitable node" in proxy_problem(routed_world(0).snapshot, now=0).message
     assert not proxy_problem(routed_world(1).snapshot, now=0)
 
 

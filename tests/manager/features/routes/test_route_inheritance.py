@@ -85,7 +85,7 @@ def test_own_values_replace_inherited_ones(texts: tuple[str, ...], expected: str
 )
 def test_a_path_is_reported_while_it_is_closed_or_open_without_saying_so(texts: tuple[str, ...], warning: str):
     effective = with_inherited_options(routes(*texts))
-    text = inheritance_warnings(effective).get(effective[-1], "")
+    text = str(inheritance_warnings(effective).get(effective[-1], ""))
     assert warning in text if warning else not text
     assert (effective[-1].options.allow == NOBODY) == ("is closed" in text)
 
