@@ -117,6 +117,15 @@ class BlockingClient:
     unlock_stack = _blocking(Client.unlock_stack)
     remove_stack = _blocking(Client.remove_stack)
 
+    run = _blocking(Client.run)
+    plan_run = _blocking(Client.plan_run)
+    backup_stack = _blocking(Client.backup_stack)
+    plan_backup_stack = _blocking(Client.plan_backup_stack)
+    maintenance_on = _blocking(Client.maintenance_on)
+    plan_maintenance_on = _blocking(Client.plan_maintenance_on)
+    maintenance_off = _blocking(Client.maintenance_off)
+    plan_maintenance_off = _blocking(Client.plan_maintenance_off)
+
     services = _blocking(Client.services)
     service = _blocking(Client.service)
     create_service = _blocking(Client.create_service)

@@ -18,6 +18,7 @@ from pyswarm.cli.api.arguments import FilePath, require_booleans, require_string
 from pyswarm.cli.api.backups import BackupClient
 from pyswarm.cli.api.connection import ClosableChannel, require_open
 from pyswarm.cli.api.execution import ExecResult, execute
+from pyswarm.cli.api.on_call import OnCallClient
 from pyswarm.cli.api.projects import ProjectSource, down_without_questions, load, removes_orphans, up_without_questions
 from pyswarm.cli.api.resources import ResourceClient
 from pyswarm.cli.api.stacks import StackClient
@@ -81,7 +82,7 @@ async def open_client(settings: Settings) -> AsyncIterator["Client"]:
             channel.is_closed = True
 
 
-class Client(StackClient, BackupClient, ResourceClient):
+class Client(StackClient, BackupClient, OnCallClient, ResourceClient):
     """Made by `connect`. A wait raises FailedPrecondition with the reason if a service does not converge."""
 
     async def up(

@@ -175,6 +175,12 @@ def tail_count(tail: str) -> int:
     return -1 if tail == "all" else int(tail)
 
 
+def echo_prediction(effect: str, details: Iterable[str]) -> None:
+    """Print a plan of cli/library for `--dry-run`."""
+    click.echo("\n".join([escape_line(effect), *(f"  {escape_line(line)}" for line in details)]))
+    click.echo("Nothing has been done.")
+
+
 def echo_stderr(text: str) -> None:
     """Print a status message to standard error, so that standard output has only the result."""
     click.echo(text, err=True)

@@ -7,8 +7,9 @@ from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.cli.view.services.routes import RouteOverview, RouteReport
 from pyswarm.proto.codec.messages import from_message, to_message
+from pyswarm.proto.errors import Problem
 from pyswarm.proto.model.route_traffic import ProxyTaskStatus, RouteTraffic
-from pyswarm.proto.model.routes import CertificateStatus, ProxySpec, Route
+from pyswarm.proto.model.routes import CertificateStatus, Maintenance, ProxySpec, Route
 from pyswarm.proto.v1 import routes_pb2 as pb
 
 if TYPE_CHECKING:
@@ -24,6 +25,14 @@ class ProxyInfo(NamedTuple):
     local_ca_pem: str
     subnet: str = ""
     warnings: tuple[str, ...] = ()
+
+
+class MaintenanceChange(NamedTuple):
+    """`routes` are those that forward to the stack's services, as they are after the change."""
+
+    routes: tuple[RouteReport, ...]
+    was_on: bool
+    warnings: tuple[Problem, ...]
 
 
 class RoutesClient:
@@ -53,6 +62,16 @@ class RoutesClient:
         async for message in self._stub.SubscribeRouteLogs(request):
             yield message
 
+    async def start_maintenance(
+        self, stack: str, *, page: str | None, message: str, dry_run: bool = False
+    ) -> MaintenanceChange:
+        request = pb.StartMaintenanceRequest(stack=stack, page=page, message=message, dry_run=dry_run)
+        return _maintenance_change(await self._stub.StartMaintenance(request, timeout=CALL_TIMEOUT_SECONDS))
+
+    async def end_maintenance(self, stack: str, *, dry_run: bool = False) -> MaintenanceChange:
+        request = pb.EndMaintenanceRequest(stack=stack, dry_run=dry_run)
+        return _maintenance_change(await self._stub.EndMaintenance(request, timeout=CALL_TIMEOUT_SECONDS))
+
     async def proxy(self) -> ProxyInfo:
         return _proxy_info(await self._stub.GetProxy(pb.GetProxyRequest(), timeout=CALL_TIMEOUT_SECONDS))
 
@@ -60,6 +79,10 @@ class RoutesClient:
         """Set these fields of the `ProxySpec`, and keep the others."""
         request = pb.UpdateProxyRequest(spec=to_message(ProxySpec(**changes), pb.ProxySpec), fields=list(changes))
         return _proxy_info(await self._stub.UpdateProxy(request, timeout=CALL_TIMEOUT_SECONDS))
+
+
+def _maintenance_change(plan: pb.MaintenancePlan) -> MaintenanceChange:
+    return MaintenanceChange(tuple(map(_report, plan.routes)), plan.was_on, tuple(map(Problem, plan.warnings)))
 
 
 def _proxy_info(info: pb.ProxyInfo) -> ProxyInfo:
@@ -81,4 +104,5 @@ def _report(status: pb.RouteStatus) -> RouteReport:
         traffic=tuple(from_message(item, RouteTraffic) for item in status.traffic),
         outage=status.outage,
         port_remedy=status.port_remedy,
+        maintenance=from_message(status.maintenance, Maintenance) if status.HasField("maintenance") else None,
     )

@@ -4,6 +4,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from msgspec import Struct
+
 from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, ControlClient, connect
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
@@ -17,6 +19,23 @@ if TYPE_CHECKING:
     from pyswarm.proto.v1.volumes_pb2_grpc import VolumesAsyncStub
 
 T = TypeVar("T")
+
+
+class SetBackup(Struct, frozen=True):
+    """Volumes that are backed up at the same moment. volumes.proto describes the fields."""
+
+    volumes: tuple[str, ...] = ()
+    node_name: str = ""
+    target: str = ""
+    paused_services: tuple[str, ...] = ()
+    operation_id: str = ""
+    error: str = ""
+    remedy: str = ""
+
+
+class StackBackup(Struct, frozen=True):
+    sets: tuple[SetBackup, ...] = ()
+    left_out: tuple[str, ...] = ()
 
 
 class VolumesClient:
@@ -50,6 +69,10 @@ class VolumesClient:
     async def backup(self, name: str, *, node: str, target: str, is_live: bool) -> VolumeOperation:
         request = pb.BackupVolumeRequest(volume=await self._selector(name, node), target=target, is_live=is_live)
         return from_message(await _call(self._stub.BackupVolume, request), VolumeOperation)
+
+    async def back_up_stack(self, stack: str, *, target: str, dry_run: bool = False) -> StackBackup:
+        request = pb.BackupStackRequest(stack=stack, target=target, dry_run=dry_run)
+        return from_message(await _call(self._stub.BackupStack, request), StackBackup)
 
     async def verify(self, name: str, *, node: str) -> VolumeOperation:
         request = pb.VerifyVolumeRequest(volume=await self._selector(name, node))

@@ -1,10 +1,11 @@
-"""`pyswarm compose run`: plan a service as `up` does, and deploy it as a one-off job, which one_off.py follows."""
+"""`pyswarm compose run`: make a one-off job of a service, as `up` would plan it or as it is deployed, and follow it."""
 
+import os
 import sys
 from collections.abc import Mapping, Sequence
 from contextlib import redirect_stdout
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import click
 from msgspec.structs import replace
@@ -13,24 +14,36 @@ from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.tasks.terminal import require_raw_mode
 from pyswarm.cli.command_classes import COMMON_OPTIONS, OTHER_OPTIONS, Command, option_group
 from pyswarm.cli.commands import pass_settings
-from pyswarm.cli.commands.compose.one_off import OneOffRun
+from pyswarm.cli.commands.compose.one_off import TerminalRun
 from pyswarm.cli.commands.compose.options import group_options
 from pyswarm.cli.commands.compose.questions import confirm_uploads
+from pyswarm.cli.commands.compose.selection import select
 from pyswarm.cli.commands.compose.up import ask_and_run
 from pyswarm.cli.commands.compose.up_display import UpDisplay
 from pyswarm.cli.commands.confirmation import yes_option
 from pyswarm.cli.commands.containers.task_streams import run_stream
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.compose.conventions.model import Project
+from pyswarm.cli.compose.conventions.names import NAME_VARIABLE
 from pyswarm.cli.compose.dot_env import parse_dot_env_exactly
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.reader import did_you_mean
 from pyswarm.cli.compose.trees import services_of
+from pyswarm.cli.flags.shell_words import words_of
 from pyswarm.cli.input_files import read_text
-from pyswarm.cli.library.projects.loading import load_project
+from pyswarm.cli.library.projects.discovery import has_default_files
+from pyswarm.cli.library.projects.loading import ProjectOptions, load_project
 from pyswarm.cli.library.projects.mounts import Upload
-from pyswarm.cli.library.projects.running.one_off import JobOptions, beside_services, guests_of, job_of, with_overrides
+from pyswarm.cli.library.projects.running.one_off import (
+    JobOptions,
+    beside_services,
+    guests_of,
+    job_name,
+    job_of,
+    with_overrides,
+)
 from pyswarm.cli.library.projects.volumes.takeover import check_own
+from pyswarm.cli.library.stacks.one_off import OneOffCommand, plan_one_off
 from pyswarm.cli.library.stacks.request import explaining_refusals
 from pyswarm.cli.library.up.conflicts import prepare_merges
 from pyswarm.cli.library.up.conversion import plan_conversions
@@ -46,6 +59,18 @@ from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.model.spec import OneOff
 
+_FLAGS_FOR_FILES: Final = {
+    "build": "--build",
+    "cap_add": "--cap-add",
+    "cap_drop": "--cap-drop",
+    "labels": "--label",
+    "ports": "--publish",
+    "pull": "--pull",
+    "service_ports": "--service-ports",
+    "upload_data": "--upload-data",
+    "volumes": "--volume",
+}
+
 
 class _Prerequisites(NamedTuple):
     """What must happen outside the event loop first, since it may ask the user. `absent` are keys of dependencies."""
@@ -58,7 +83,7 @@ class _Prerequisites(NamedTuple):
     cls=Command,
     context_settings={"allow_interspersed_args": False},
     help="Run a one-off command in a new container of a service. It has the service's image, variables, networks and "
-    "data. Exits with the command's status.",
+    "data. With -p and no Compose file, it is made from the deployed service. Exits with the command's status.",
 )
 @option_group(COMMON_OPTIONS)
 @click.option("--rm", is_flag=True, help="Remove the job when it ends, instead of a day later")
@@ -75,6 +100,7 @@ class _Prerequisites(NamedTuple):
 )
 @click.option("--no-deps", is_flag=True, help="Do not start or wait for the services that it depends on")
 @click.option("--build", is_flag=True, help="Build the image first, instead of using the deployed one")
+@click.option("--deployed", is_flag=True, help="Use the service as it is deployed, even if there is a Compose file")
 @option_group("Process")
 @click.option("--entrypoint", metavar="COMMAND", help="Override the entrypoint")
 @click.option("-u", "--user", metavar="USER", help="Run as this user name or ID")
@@ -112,12 +138,15 @@ def run(settings: Settings, /, key: str, **flags: Any) -> int:
     if flags["remove_orphans"]:
         raise click.UsageError("--remove-orphans does not apply to `run`: use `pyswarm up --remove-orphans`")
     selection = replace(group_options(), services=(key,))
+    if flags["deployed"] or _is_without_files(selection):
+        return _run_deployed(settings, select(selection).stack, key, flags)
+
     project = load_project(selection)
     if key not in (keys := services_of(project.tree)):
         raise NotFound(f"no such service: {key}", remedy=did_you_mean(key, keys) or "Check the Compose file.")
     service = stack_service_name(project.name, key)
     job = JobOptions(
-        name=stack_service_name(project.name, flags["name"] or f"{key}-run-{SYSTEM_ENTROPY.new_id()[:8]}"),
+        name=job_name(project.name, key, flags["name"], SYSTEM_ENTROPY.new_id),
         one_off=OneOff(service, is_attached=not flags["detach"], auto_remove=flags["rm"]),
         has_terminal=_has_terminal(flags),
         reads_input=flags["interactive"],
@@ -127,7 +156,7 @@ def run(settings: Settings, /, key: str, **flags: Any) -> int:
     )
     names = ("cap_add", "cap_drop", "command", "entrypoint", "labels", "ports", "user", "volumes", "working_dir")
     overrides = {name: flags[name] for name in names if flags[name] not in (None, ())}
-    overrides["environment"] = _variables(project, flags["env"], flags["env_from_file"])
+    overrides["environment"] = [f"{name}={value}" for name, value in _variables(project.environment, flags).items()]
     changed = with_overrides(project, key, overrides, keeps_ports=flags["service_ports"])
     options = UpOptions(
         services=[key],
@@ -155,6 +184,43 @@ def run(settings: Settings, /, key: str, **flags: Any) -> int:
     return result
 
 
+def _is_without_files(options: ProjectOptions) -> bool:
+    is_named = options.name or os.environ.get(NAME_VARIABLE)
+    return bool(is_named) and not (options.files or options.directory or has_default_files())
+
+
+def _run_deployed(settings: Settings, stack: str, key: str, flags: Mapping[str, Any]) -> int:
+    for name, flag in _FLAGS_FOR_FILES.items():
+        if flags[name]:
+            raise click.UsageError(
+                f"{flag} needs the project's files: run the command in its folder, without --deployed"
+            )
+
+    command = OneOffCommand(
+        args=flags["command"],
+        entrypoint=None if flags["entrypoint"] is None else words_of("--entrypoint", flags["entrypoint"]),
+        env=_variables(os.environ, flags),
+        user=flags["user"] or "",
+        workdir=flags["working_dir"] or "",
+        name=flags["name"],
+        is_attached=not flags["detach"],
+        auto_remove=flags["rm"],
+        has_terminal=_has_terminal(flags),
+        reads_input=flags["interactive"],
+        use_aliases=flags["use_aliases"],
+        no_deps=flags["no_deps"],
+    )
+
+    async def plan_and_follow() -> int:
+        async with connect(settings) as client:
+            plan = await plan_one_off(client, stack, key, command)
+            echo_warnings(plan.warnings)
+            service_id = await plan.apply(client)
+            return await TerminalRun(settings, client, plan.options, quiet=flags["quiet"]).follow(service_id)
+
+    return run_stream(plan_and_follow())
+
+
 def _has_terminal(flags: Mapping[str, Any]) -> bool:
     if flags["tty"] and flags["no_tty"]:
         raise click.UsageError("--tty and --no-tty cannot be combined")
@@ -166,15 +232,15 @@ def _has_terminal(flags: Mapping[str, Any]) -> bool:
     return bool(flags["tty"] or (is_possible and not flags["no_tty"]))
 
 
-def _variables(project: Project, entries: Sequence[str], files: Sequence[str]) -> list[str]:
+def _variables(environment: Mapping[str, str], flags: Mapping[str, Any]) -> dict[str, str]:
     """A name without a value that is not set here keeps the service's value."""
     values: dict[str, str] = {}
-    for file in files:
-        values |= parse_dot_env_exactly(file, read_text(file), project.environment, Warnings())
-    for name, equals, value in (entry.partition("=") for entry in entries):
-        if equals or name in project.environment:
-            values[name] = value if equals else project.environment[name]
-    return [f"{name}={value}" for name, value in values.items()]
+    for file in flags["env_from_file"]:
+        values |= parse_dot_env_exactly(file, read_text(file), environment, Warnings())
+    for name, equals, value in (entry.partition("=") for entry in flags["env"]):
+        if equals or name in environment:
+            values[name] = value if equals else environment[name]
+    return values
 
 
 async def _run(
@@ -209,7 +275,7 @@ async def _run(
         with explaining_refusals(plan.request, deploy.policy):
             changes = (await client.deploy_stack(deploy)).changes
         service_id = next(change.id for change in changes if change.kind == "service")
-        return await OneOffRun(settings, client, job, quiet=display.is_quiet).follow(service_id)
+        return await TerminalRun(settings, client, job, quiet=display.is_quiet).follow(service_id)
 
 
 def _check_folders(plan: ProjectPlan) -> None:

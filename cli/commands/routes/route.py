@@ -27,6 +27,7 @@ from pyswarm.cli.view.services.routes import (
     ROUTE_COLUMNS,
     RouteOverview,
     filter_routes,
+    maintenance_lines,
     outage_warnings,
     path_warnings,
     port_warnings,
@@ -72,7 +73,7 @@ def list_routes(settings: Settings, filters: Sequence[str], format_: str, quiet:
     if has_traffic_columns:
         columns = (*columns[:2], *TRAFFIC_COLUMNS, *columns[2:])
     echo_list(rows, columns, format_=format_, quiet=quiet, id_key="URL")
-    if not (quiet or format_) and (remedies := remedy_lines(reports, now)):
+    if not (quiet or format_) and (remedies := [*remedy_lines(reports, now), *maintenance_lines(reports)]):
         echo_stderr("\n".join(("", *remedies)))
     echo_warnings([*path_warnings(overview, reports), *outage_warnings(reports)])
     echo_warnings([*port_warnings(reports), *overview.warnings, *overview.proxy_warnings])

@@ -44,6 +44,8 @@ _LAZY = {
     "abort": Lazy(".stacks.releases:abort", "Undo a release that is under way, and stop its one-time steps."),
     "lock": Lazy(".stacks.releases:lock", "Refuse all deploys of a stack, such as during an incident."),
     "unlock": Lazy(".stacks.releases:unlock", "Accept deploys of a stack again, whoever has locked it."),
+    "backup": Lazy(".stacks.backup:backup", "Back up the volumes of a stack."),
+    "maintenance": Lazy(".stacks.maintenance:maintenance", "Answer a stack's routes with a maintenance page."),
     "up": _DEPLOY,
     "rm": _REMOVE,
     "down": _REMOVE,
@@ -54,7 +56,7 @@ stack = CommandGroup(
     "stack",
     lazy=_LAZY,
     headings=[
-        Heading("Commands", "deploy plan ls services ps config rm", more="up down"),
+        Heading("Commands", "deploy plan ls services ps config backup maintenance rm", more="up down"),
         Heading("Releases", "history diff rollback promote wait abort lock unlock"),
     ],
     help="Manage stacks: services described in a Compose file.",

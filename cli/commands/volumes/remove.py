@@ -40,7 +40,7 @@ from pyswarm.proto.errors import NotFound, SwarmError
     "that has data, it asks for confirmation at a shell prompt and warns in a script.",
 )
 @cluster_option
-@click.option("--node", default="", metavar="NODE", help="Remove the `local` volume on this node; needs a confirmation")
+@click.option("--node", default="", metavar="NODE", help="Node that has the `local` volume; asks for confirmation")
 @click.option("-f", "--force", is_flag=True, help="Do not prompt, and do not fail if a volume does not exist")
 @yes_option
 @click.argument("names", metavar="VOLUME...", nargs=-1, required=True)

@@ -94,6 +94,20 @@ def compose_file_above(directory: str) -> str:
     return "" if Path(file).parent == start else file
 
 
+def has_default_files() -> bool:
+    """Whether the search finds a Compose file from the working directory, or the environment names one."""
+    environment = _with_env_files(
+        dict(os.environ), _default_env_file(Path.cwd()), ProjectFolder(Path.cwd(), {}), Warnings()
+    )
+    if environment.get("COMPOSE_FILE"):
+        return True
+    try:
+        _default_files(Path.cwd())
+    except InvalidArgument:
+        return False
+    return True
+
+
 def read_named_file(folder: ProjectFolder, path: str, flag: str) -> str:
     """Read a file that `flag` or its variable names. Raises InvalidArgument."""
     try:

@@ -1,23 +1,17 @@
-"""Follow the job of `compose run`: wait for its task, connect the standard streams to it, and remove it."""
+"""Follow a one-off job: wait for its task, attach to it, and remove it. Each interface has its own `attach`."""
 
 import asyncio
 import math
+from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from typing import Final
 
-import click
-
+from pyswarm.cli import notices
 from pyswarm.cli.client.control import ControlClient
-from pyswarm.cli.client.relay import StreamBroken, connect_relay, sending
-from pyswarm.cli.client.tasks.terminal import raw_terminal, terminal_size
-from pyswarm.cli.commands.containers.attach import PROXIED_SIGNALS
-from pyswarm.cli.commands.containers.stdio_stream import connect_stdio
-from pyswarm.cli.commands.shared import echo_stderr
+from pyswarm.cli.client.relay import StreamBroken, sending
 from pyswarm.cli.library.projects.running.one_off import JobOptions
-from pyswarm.cli.settings import Settings
 from pyswarm.common.clock import SYSTEM_CLOCK
-from pyswarm.common.printable import escape_line
 from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.states import TaskState
@@ -33,9 +27,8 @@ _UNEXPLAINED_CODES: Final = (0, 137, 143)
 """The exit codes of a command that the cluster may have stopped."""
 
 
-class OneOffRun:
-    def __init__(self, settings: Settings, client: ControlClient, options: JobOptions, *, quiet: bool) -> None:
-        self._settings = settings
+class OneOffRun(ABC):
+    def __init__(self, client: ControlClient, options: JobOptions, *, quiet: bool) -> None:
         self._client = client
         self._options = options
         self._name = options.name
@@ -49,7 +42,6 @@ class OneOffRun:
             task = await self._started_task(service_id)
             if not one_off.is_attached:
                 is_kept = True
-                click.echo(self._name)
                 return 0
             code = await self._attach(task)
             is_kept = not one_off.auto_remove
@@ -82,7 +74,7 @@ class OneOffRun:
                 raise self._start_error(task)
             text = task.status.err or task.status.message
             if not self._quiet and text != shown and now - shown_at > _PROGRESS_SECONDS:
-                echo_stderr(escape_line(f"{self._name}: {text}"))
+                notices.note(f"{self._name}: {text}")
                 shown_at, shown = now, text
             await asyncio.sleep(_POLL_SECONDS)
 
@@ -100,29 +92,14 @@ class OneOffRun:
         return any(row.health.is_problem for row in rows if row.spec.name in names and row.health is not None)
 
     async def _attach(self, task: Task) -> int:
-        options = self._options
-        is_raw = options.has_terminal and options.reads_input
-        rows, columns = terminal_size() if options.has_terminal else (0, 0)
-        # If the stream breaks, half of an SQL dump must not pass for a whole one.
-        config = pb.AttachConfig(
-            stdin=options.reads_input, keeps_stdin=True, size=pb.TerminalSize(rows=rows, columns=columns)
-        )
-        async with (
-            connect_relay(self._settings) as relay,
-            relay.attach(task.id, config) as stream,
-            sending(self._watch_start(task.service_id)),
-        ):
-            with raw_terminal() if is_raw else nullcontext():
-                return await connect_stdio(
-                    stream.send,
-                    self._noting_start(stream.process_outputs()),
-                    reads_input=options.reads_input,
-                    sends_size=options.has_terminal,
-                    keys=None,
-                    signals=PROXIED_SIGNALS,
-                )
+        async with sending(self._watch_start(task.service_id)):
+            return await self.attach(task)
 
-    async def _noting_start(self, outputs: AsyncIterator[pb.ExecOutput]) -> AsyncIterator[pb.ExecOutput]:
+    @abstractmethod
+    async def attach(self, task: Task) -> int:
+        """Exchange input and output with the task, and return its exit status. Read through `noting_start`."""
+
+    async def noting_start(self, outputs: AsyncIterator[pb.ExecOutput]) -> AsyncIterator[pb.ExecOutput]:
         async for output in outputs:
             self._has_started |= not output.HasField("attached")
             yield output
@@ -143,7 +120,7 @@ class OneOffRun:
                 while not (await self._client.service(service_id)).job_status.ended_at:  # noqa: ASYNC110
                     await asyncio.sleep(_POLL_SECONDS)
             if code in _UNEXPLAINED_CODES and (task := await self._task(service_id)).state is not TaskState.COMPLETE:
-                echo_stderr(escape_line(f"{self._name} has failed: {task.status.err or task.stop_why}"))
+                notices.note(f"{self._name} has failed: {task.status.err or task.stop_why}")
                 return code or 1
         return code
 
@@ -152,11 +129,11 @@ class OneOffRun:
             with suppress(NotFound):
                 await self._client.remove_service(service_id)
         except SwarmError as error:
-            echo_stderr(escape_line(f"Failed to remove {self._name}, which the managers do later: {error.message}"))
+            notices.warn(f"failed to remove {self._name}, which the managers do later: {error.message}")
 
     def _start_error(self, task: Task) -> FailedPrecondition:
         cause = task.status.err or task.stop_why or task.status.message
         remedy = "Correct the cause, and run the command again."
         if task.state is TaskState.NEW:
-            remedy = "`pyswarm compose ps` shows the services' states. --no-deps runs the command without them."
+            remedy = "`pyswarm compose ps` shows the services' states. `pyswarm compose run --no-deps` ignores them."
         return FailedPrecondition(f"{self._name} did not start: {cause}", remedy=remedy)

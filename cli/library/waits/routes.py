@@ -118,6 +118,21 @@ async def wait_for_settings(client: ControlClient, *, replaces_tasks: bool) -> N
         _check_reloaded(lagging, outcome="The settings are saved, and the proxy keeps trying to load them.")
 
 
+async def wait_for_maintenance(client: ControlClient) -> None:
+    """Wait until the proxy's tasks have loaded a change of maintenance. Raises FailedPrecondition if one does not."""
+    overview, lagging = await _poll(
+        RoutesClient(client.channel),
+        (),
+        lambda _: False,
+        timeout_seconds=WAIT_SECONDS,
+        grace_seconds=RELOAD_GRACE_SECONDS,
+        progress=NO_PROGRESS,
+    )
+    notices.warn_each(filter(None, [overview.proxy_problem]))
+    notices.warn_each(task_warnings([task for task in overview.proxy_tasks if task.is_node_down]))
+    _check_reloaded(lagging, outcome="The change is saved, and the proxy keeps trying to load it.")
+
+
 def report_routes(overview: RouteOverview, progress: Progress) -> None:
     """Report the routes with their certificates, and warn of what is wrong with them."""
     progress.routes(overview)

@@ -13,13 +13,13 @@ from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.common.printable import escape_line
 from pyswarm.common.validation.route_inheritance import inheritance_warnings, is_closed
-from pyswarm.common.values.human import human_duration
+from pyswarm.common.values.human import human_duration, iso_time
 from pyswarm.common.values.route_options import format_options
 from pyswarm.common.values.routes import ANY_HOST, EXPIRING_DAYS
 from pyswarm.common.values.units import format_duration
 from pyswarm.proto.errors import Problem
 from pyswarm.proto.model.route_traffic import ProxyTaskStatus, RouteTraffic
-from pyswarm.proto.model.routes import CertificateStatus, ProxySpec, Route, is_lets_encrypt
+from pyswarm.proto.model.routes import CertificateStatus, Maintenance, ProxySpec, Route, is_lets_encrypt
 
 CertificateState = Literal["none", "pending", "valid", "expiring", "failed", "expired"]
 CERTIFICATE_STATES: Final[tuple[str, ...]] = get_args(CertificateState)
@@ -51,6 +51,7 @@ class RouteReport(Struct, frozen=True):
     outage: str = ""
     """Why no task serves the route."""
     port_remedy: str = ""
+    maintenance: Maintenance | None = None
 
     @property
     def url(self) -> str:
@@ -160,6 +161,14 @@ def outage_warnings(reports: Iterable[RouteReport]) -> list[str]:
     return [f"{item.url} is down: {item.outage}\nSee `pyswarm why {name}`." for name, item in sorted(first.items())]
 
 
+def maintenance_lines(reports: Iterable[RouteReport]) -> list[str]:
+    return [
+        escape_line(f"{report.url} is in maintenance since {iso_time(state.since)}, by {state.user}")
+        for report in reports
+        if (state := report.maintenance) is not None
+    ]
+
+
 def filter_routes(reports: Iterable[RouteReport], filters: Filters, now: float) -> list[RouteReport]:
     return [
         report
@@ -191,6 +200,7 @@ def route_row(report: RouteReport, now: float) -> Row:
         "Remedy": certificate_remedy(report, now),
         "PortProblem": report.port_problem,
         "Outage": report.outage,
+        "Maintenance": report.maintenance is not None,
         "Options": ", ".join(format_options(route.options)),
         **traffic_row(report.traffic),
     }
@@ -200,6 +210,8 @@ def deployed_route_line(report: RouteReport, now: float) -> str:
     route = report.route
     destination = route.options.redirect or f"{report.service_name}:{route.target_port}"
     line = f"{report.url} -> {destination}"
+    if report.maintenance is not None:
+        line += ", in maintenance"
     if is_closed(route):
         line += ", closed because it cannot inherit"
     elif route.options.is_protected:

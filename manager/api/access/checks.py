@@ -15,6 +15,7 @@ from pyswarm.manager.core.ownership.volume_names import VolumeUse
 from pyswarm.manager.core.tasks.managed_objects import check_unmanaged
 from pyswarm.manager.store.changes import Change, Update
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.errors import PermissionDenied
 from pyswarm.proto.model.objects import STACK_LABEL, Config, Secret
 from pyswarm.proto.model.releases import Baseline
 
@@ -84,6 +85,15 @@ def check_may_back_up(rights: Rights, snapshot: Snapshot, name: str) -> None:
     """Raise PermissionDenied before the volume is looked up, whose errors would tell about other stacks."""
     if not rights.is_admin:
         raise_refusals(PlanCheck(rights, snapshot, ()).backup_refusals(name))
+
+
+def check_backup_options(rights: Rights, *, target: str, is_live: bool = False) -> None:
+    """Where backups go and how they are made is an admin's choice, as it is for scheduled ones."""
+    if not rights.is_admin and (target or is_live):
+        raise PermissionDenied(
+            "only an admin may choose a backup's target, or make a live backup",
+            remedy="Leave that out, and each volume goes to its own target.",
+        )
 
 
 def check_may_manage_copies(rights: Rights, snapshot: Snapshot, name: str) -> None:

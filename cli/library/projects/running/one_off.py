@@ -1,7 +1,7 @@
 """Turn a project's service into the job that `compose run` deploys (no I/O)."""
 
 import posixpath
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -17,6 +17,7 @@ from pyswarm.common.rules.storage.mount_claims import Writer, blocking_claim, cl
 from pyswarm.common.specs.storage.replica_volumes import first_generation
 from pyswarm.common.specs.storage.volume_options import is_cluster_mount
 from pyswarm.common.template.placeholders import expand_placeholders
+from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.model.spec import (
     Companion,
@@ -43,6 +44,11 @@ class JobOptions(Struct, frozen=True, kw_only=True):
     use_aliases: bool
     no_deps: bool
     guests: Collection[str] = ()
+
+
+def job_name(stack: str, key: str, name: str, new_id: Callable[[], str]) -> str:
+    """Return the job's full name. `name` is the user's choice, or empty."""
+    return stack_service_name(stack, name or f"{key}-run-{new_id()[:8]}")
 
 
 def with_overrides(
@@ -81,7 +87,7 @@ def guests_of(project: Project, key: str) -> set[str]:
     """Return the containers that join the service's network. Raises InvalidArgument if it joins another's."""
     places = sidecar_places(project)
     if key in places:
-        raise _shared_network_error(key)
+        raise shared_network_error(key)
     return {container_name_of(guest) for guest, place in places.items() if place.service == key}
 
 
@@ -89,7 +95,7 @@ def job_of(spec: ServiceSpec, options: JobOptions) -> ServiceSpec:
     """Return a job that gets none of the service's traffic, and new anonymous volumes, as under Compose."""
     task, anonymous = spec.task_template, replica_volumes(spec, Origins())
     if task.main_container in options.guests:
-        raise _shared_network_error(spec.name)
+        raise shared_network_error(spec.name)
 
     def own_mount(mount: Mount) -> Mount:
         if first_generation(mount.source) in anonymous:
@@ -163,7 +169,7 @@ def _writer(service: str, mounts: Sequence[Mount]) -> Writer:
     return Writer("", service, 1, claims_of(mounts, slot_values(service, 1)))
 
 
-def _shared_network_error(service: str) -> InvalidArgument:
+def shared_network_error(service: str) -> InvalidArgument:
     return InvalidArgument(
         f"`compose run` does not apply to {service}, which runs as a sidecar because of `network_mode: service:…`",
         remedy="Use `pyswarm compose exec`.",

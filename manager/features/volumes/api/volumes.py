@@ -8,7 +8,12 @@ from functools import partial
 from typing import Any, Unpack
 
 from pyswarm.common.log import get_logger
-from pyswarm.manager.api.access.checks import authorize, check_may_back_up, check_may_manage_copies
+from pyswarm.manager.api.access.checks import (
+    authorize,
+    check_backup_options,
+    check_may_back_up,
+    check_may_manage_copies,
+)
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.caller import caller_rights, if_visible, in_callers_thread
 from pyswarm.manager.api.servicer import StoreAccess, StoreServicer
@@ -102,12 +107,14 @@ class VolumesServicer(StoreServicer, volumes_pb2_grpc.VolumesServicer):
         )
 
     async def BackupVolume(self, request: pb.BackupVolumeRequest, context: Any) -> pb.VolumeOperation:
+        check_backup_options(caller_rights(), target=request.target, is_live=request.is_live)
         check_may_back_up(caller_rights(), await self._read(), request.volume.name)
         return await self._start(back_up, request.volume, target=request.target, is_live=request.is_live)
 
     async def BackupStack(self, request: pb.BackupStackRequest, context: Any) -> pb.StackBackup:
         check_understood(request)
         rights, response = caller_rights(), pb.StackBackup()
+        check_backup_options(rights, target=request.target)
 
         def decide(snapshot: Snapshot) -> Plan:
             nonlocal response

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from pyswarm.cli.commands import confirmation
 from pyswarm.cli.commands.compose import lifecycle
-from pyswarm.cli.commands.compose.one_off import OneOffRun
+from pyswarm.cli.commands.compose.one_off import TerminalRun
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.objects import STACK_LABEL
 
@@ -98,8 +98,8 @@ def test_force_alone_does_not_discard_written_files(
     assert remaining(control) == "web"
 
 
-def one_off_run(client: AsyncMock, **one_off: bool) -> OneOffRun:
-    run = OneOffRun(Mock(), client, SimpleNamespace(name="job", one_off=SimpleNamespace(**one_off)), quiet=True)
+def one_off_run(client: AsyncMock, **one_off: bool) -> TerminalRun:
+    run = TerminalRun(Mock(), client, SimpleNamespace(name="job", one_off=SimpleNamespace(**one_off)), quiet=True)
     run._started_task, run._attach, run._explained = AsyncMock(), AsyncMock(), AsyncMock(return_value=3)
     return run
 

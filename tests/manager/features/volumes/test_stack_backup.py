@@ -138,6 +138,8 @@ async def test_an_operator_pauses_nothing_outside_the_scope_or_that_needs_an_adm
             await api.back_up(name)
     with pytest.raises(NotFound, match="no such stack"):
         await api.back_up_stack("blog")
+    with pytest.raises(PermissionDenied, match="target"):
+        await api.back_up_stack(target="offsite")
     assert "only an admin" in (await api.back_up_stack()).sets[0].error
     assert not api.started()
 
