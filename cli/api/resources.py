@@ -15,6 +15,8 @@ from pyswarm.cli.client.storage.volume_lookup import no_such_cluster_volume
 from pyswarm.cli.client.storage.volumes import VolumesClient
 from pyswarm.cli.flags.networks import parse_subnets
 from pyswarm.cli.library.nodes.changes import NodeChange, change_node, plan_availability, remove_node, wait_for_role
+from pyswarm.cli.library.progress import NO_PROGRESS
+from pyswarm.cli.library.services.rotation import rotate_payload, wait_for_rotation
 from pyswarm.cli.library.waits.tasks import wait_until_drained
 from pyswarm.common.validation.secrets_configs import validate_payload
 from pyswarm.proto.errors import FailedPrecondition
@@ -124,9 +126,14 @@ class ResourceClient(ControlClient):
         validate_payload(spec)
         return await super().create_config(spec)
 
-    async def rotate_payload(self, kind: str, name: str, data: bytes | str) -> RotatePayloadResponse:
+    async def rotate_payload(
+        self, kind: str, name: str, data: bytes | str, *, wait: bool = False
+    ) -> RotatePayloadResponse:
         """Create a new version of a "secret" or a "config", and switch its services to it."""
-        return await super().rotate_payload(kind, name, _as_bytes(data))
+        require_booleans(wait=wait)
+        rotation = await rotate_payload(self, kind, name, _as_bytes(data), will_wait=wait)
+        await wait_for_rotation(self, rotation, NO_PROGRESS)
+        return rotation.response
 
     # -- nodes
 

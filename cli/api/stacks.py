@@ -4,6 +4,7 @@ import os
 from collections.abc import Sequence
 from typing import Final, Literal
 
+from pyswarm.cli import notices
 from pyswarm.cli.api.arguments import FilePath, naming_arguments, require_booleans, require_paths, require_strings
 from pyswarm.cli.api.connection import ConnectedClient
 from pyswarm.cli.client.releases import ObjectDiff, error_of
@@ -12,10 +13,12 @@ from pyswarm.cli.library.stacks import releases
 from pyswarm.cli.library.stacks.deploy import submit_stack
 from pyswarm.cli.library.stacks.inputs import Inputs
 from pyswarm.cli.library.stacks.releases import RollbackPlan
+from pyswarm.cli.library.stacks.removal import remove_stack, stack_task_ids
 from pyswarm.cli.library.stacks.request import read_request
 from pyswarm.cli.library.volumes.kept_warnings import warning_about_kept_files
 from pyswarm.cli.library.waits.releases import release_number, routed_services, wait_for_end, wait_for_success
 from pyswarm.cli.library.waits.routes import report_routes, wait_until_served
+from pyswarm.cli.library.waits.tasks import wait_until_stopped
 from pyswarm.cli.records import StackChange, StackResult
 from pyswarm.common.clients.image_pinning import ALWAYS
 from pyswarm.common.rules.releases import StackHistory
@@ -61,6 +64,14 @@ class StackClient(ConnectedClient):
             request = read_request(inputs, stack, secrets)
             result = await submit_stack(self._settings, self, request, prune=prune, resolve=ALWAYS, with_logins=False)
         return await self._changes_of(stack, result, wait=wait)
+
+    async def remove_stack(self, name: str, *, wait: bool = False) -> list[StackChange]:
+        """Remove a stack and keep its volumes, as `pyswarm stack rm` does. `wait` lasts until its tasks have ended."""
+        require_booleans(wait=wait)
+        task_ids = await stack_task_ids(self, name) if wait else []
+        changes = await remove_stack(self, name)
+        await wait_until_stopped(self, task_ids, notify=notices.note)
+        return changes
 
     async def history(self, stack: str) -> StackHistory:
         """Return a stack's releases, its changes by hand and its lock."""

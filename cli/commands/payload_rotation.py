@@ -8,16 +8,13 @@ from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.following import (
     TerminalProgress,
     background_wait,
-    follow_unless_detached,
     run_and_follow,
 )
 from pyswarm.cli.flags.waiting import wait_options
 from pyswarm.cli.input_files import read_bytes
-from pyswarm.cli.library.waits.routes import wait_for_routes
-from pyswarm.cli.library.waits.services import prepare_goal
+from pyswarm.cli.library.services.rotation import rotate_payload, wait_for_rotation
 from pyswarm.cli.settings import Settings
 from pyswarm.common.validation.secrets_configs import BYTES_MAX
-from pyswarm.proto.model.spec import route_secret_names
 
 
 def _rotate_command(kind: str) -> click.Command:
@@ -46,20 +43,14 @@ def _rotate_command(kind: str) -> click.Command:
 
 async def _rotate(settings: Settings, kind: str, name: str, data: bytes, *, detach: bool, quiet: bool) -> None:
     async with connect(settings) as client:
-        services = [] if detach else [row.service for row in await client.services()]
-        goals_by_id = {service.id: await prepare_goal(client, service.id, service.spec.name) for service in services}
-        response = await client.rotate_payload(kind, name, data)
-        if not response.is_new:
-            click.echo(f"{response.name}: the content is unchanged; no new version was created")
+        rotation = await rotate_payload(client, kind, name, data, will_wait=not detach)
+        if not rotation.response.is_new:
+            click.echo(f"{rotation.response.name}: the content is unchanged; no new version was created")
             return
-        click.echo(response.name)
-        goals = [goals_by_id[id] for id in response.service_ids if id in goals_by_id]
-        await follow_unless_detached(client, goals, detach=detach, quiet=quiet)
-        base_name = response.name.rpartition(".")[0]
-        routed = {service.spec.name for service in services if base_name in route_secret_names(service.spec)}
-        if routed and kind == "secret":  # the old passwords work until the proxy has reloaded
-            async with background_wait():
-                await wait_for_routes(client, routed, TerminalProgress(quiet=True))
+
+        click.echo(rotation.response.name)
+        async with background_wait():
+            await wait_for_rotation(client, rotation, TerminalProgress(quiet=quiet))
 
 
 secret, config = _rotate_command("secret"), _rotate_command("config")

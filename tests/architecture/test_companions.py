@@ -36,7 +36,7 @@ ALLOWED = {
         common/rules/tasks/member_groups.py manager/core/operations/shared_volumes.py""",
     "the volumes that a step shares with the main container": "cli/library/projects/volumes/image_volumes.py",
     "the stack's label, which the main container always has": """
-        cli/commands/stacks/remove.py common/specs/storage/replica_volumes.py""",
+        cli/library/stacks/removal.py common/specs/storage/replica_volumes.py""",
     "the user namespace, which all containers of a task share": """
         common/rules/node_support/rootless.py manager/core/dispatcher/serving/messages.py""",
     "Engine nodes, which run no companions": "common/rules/node_support/engine_features.py",

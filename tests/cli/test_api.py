@@ -358,3 +358,29 @@ async def test_the_cluster_state_is_backed_up_with_a_new_key(client: Client, tmp
 
     with pytest.raises(InvalidArgument, match="is the key file"):
         await client.backup_cluster(key_file, key_file=key_file)
+
+
+async def test_a_rotation_and_a_removal_wait_for_the_tasks(
+    client: Client, manager: LiveManager, tmp_path: Path
+) -> None:
+    service = project_of(IMAGE)["services"]["web"] | {"configs": ["motd"]}
+    await client.create_config("motd", "old")
+    await client.up({"name": "s", "services": {"web": service}, "configs": {"motd": {"external": True}}})
+    (before,) = manager.running("s_web")
+
+    await client.rotate_payload("config", "motd", "new", wait=True)
+    (after,) = manager.running("s_web")
+    assert after.id != before.id
+
+    await client.remove_stack("s", wait=True)
+    assert all(task.state.is_terminal for task in (await client.tasks()).tasks)
+
+
+def test_service_restart_replaces_the_tasks_and_leaves_the_spec(pyswarm: Any, manager: LiveManager) -> None:
+    pyswarm.ok("service", "create", "--name", "web", "--update-monitor", "0s", "--no-resolve-image", IMAGE)
+    (before,), spec = manager.running("web"), pyswarm.ok("service", "inspect", "-f", "{{json .Spec}}", "web")
+
+    assert pyswarm.ok("service", "restart", "-q", "web") == "web\n"
+    (after,) = manager.running("web")
+    assert after.id != before.id
+    assert pyswarm.ok("service", "inspect", "-f", "{{json .Spec}}", "web") == spec

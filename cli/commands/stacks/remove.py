@@ -15,10 +15,10 @@ from pyswarm.cli.commands.shared import (
 )
 from pyswarm.cli.commands.stacks.plan import echo_changes
 from pyswarm.cli.flags.waiting import is_wait_requested, wait_options
+from pyswarm.cli.library.stacks.removal import remove_stack, stack_task_ids
 from pyswarm.cli.library.waits.tasks import wait_until_stopped
 from pyswarm.cli.settings import Settings
 from pyswarm.proto.errors import NotFound
-from pyswarm.proto.model.objects import STACK_LABEL
 
 
 @click.command("rm", cls=Command, help="Remove one or more stacks.")
@@ -31,14 +31,9 @@ def remove(settings: Settings, detach: bool | None, names: Sequence[str]) -> Non
 
     async def remove_one(client: ControlClient, name: str) -> None:
         untouched.remove(name)
-        tasks = await _task_ids(client, name) if waits else []
+        tasks = await stack_task_ids(client, name) if waits else []
         try:
-            echo_changes(changes := await client.remove_stack(name))
-            if any((change.kind, change.action) == ("secret", "kept") for change in changes):
-                echo_stderr(
-                    "The stack's volumes remain, and their data may need the secrets that are kept. "
-                    f"To remove those secrets too, run `pyswarm stack rm {name}` again."
-                )
+            echo_changes(await remove_stack(client, name))
         except NotFound:
             # Not an error: a teardown script need not know whether the stack exists.
             echo_stderr(f"Nothing found in stack: {name}")
@@ -51,22 +46,3 @@ def remove(settings: Settings, detach: bool | None, names: Sequence[str]) -> Non
             raise
 
     echo_each_failure(run_for_names(connect(settings), names, remove_one))
-
-
-async def _task_ids(client: ControlClient, stack: str) -> list[str]:
-    """Return the stack's tasks, or those that an earlier removal is still stopping."""
-    if tasks := (await client.tasks(stack=stack)).tasks:
-        return [task.id for task in tasks]
-
-    # The managers find a stack's tasks by its services. Without those, only the containers' label names the stack.
-    listing = await client.tasks()
-    revision_ids = {
-        revision.id
-        for revision in listing.revisions.values()
-        if revision.task_template.container_spec.labels.get(STACK_LABEL) == stack
-    }
-    return [
-        task.id
-        for task in listing.tasks
-        if task.revision_id in revision_ids and task.service_id not in listing.services
-    ]
