@@ -16,6 +16,7 @@ from pyswarm.cli.commands.shared import echo_list, format_option, quiet_option
 from pyswarm.cli.commands.volumes import kept, restore
 from pyswarm.cli.commands.volumes.cluster_lists import fail_for_nodes
 from pyswarm.cli.commands.volumes.operations import call
+from pyswarm.cli.library.volumes.backups import plan_restore
 from pyswarm.cli.library.volumes.saved_data import SavedData, SavedVolume, find_saved_data, list_saved_data
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.table import SHORT_ID, Row, column
@@ -78,7 +79,8 @@ def restore_data(settings: Settings, dry_run: bool, yes: bool, id: str, director
             f"{id} is a {item.kind} of {item.content}, which cannot be copied into a directory",
             remedy=f"To look at it first, run `pyswarm volume restore --as NEW_VOLUME {volume.name} {volume.id}`.",
         )
-    context.invoke(restore.restore, name=volume.name, id=volume.id, node=volume.node_id, dry_run=dry_run, yes=yes)
+    plan = call(settings, partial(plan_restore, name=volume.name, id=volume.id, node=volume.node_id))
+    restore.confirm_and_restore(settings, plan, dry_run=dry_run, yes=yes, detach=False)
 
 
 @data.command("rm", help="Delete saved data. Backups expire by their policy instead.")

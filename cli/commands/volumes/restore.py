@@ -27,7 +27,7 @@ from pyswarm.cli.commands.volumes.operations import (
     run_operation,
 )
 from pyswarm.cli.failure import error_text
-from pyswarm.cli.library.volumes.backups import plan_restore
+from pyswarm.cli.library.volumes.backups import VolumeRestore, plan_restore
 from pyswarm.cli.library.waits.conditions import POLL_SECONDS, RemainingWork, wait_until
 from pyswarm.cli.library.waits.volume_operations import OperationFollower
 from pyswarm.cli.settings import Settings
@@ -108,6 +108,10 @@ def restore(
         settings,
         partial(plan_restore, name=name, node=node, id=id or "", new_name=new_name or "", to_node=to_node, only=only),
     )
+    confirm_and_restore(settings, plan, dry_run=dry_run, yes=yes, detach=detach)
+
+
+def confirm_and_restore(settings: Settings, plan: VolumeRestore, *, dry_run: bool, yes: bool, detach: bool) -> None:
     echo_warnings(plan.warnings)
     notice = "\n".join(map(escape_line, plan.details))
     if dry_run:

@@ -40,7 +40,7 @@ async def start_backup(client: VolumesClient, name: str, *, node: str, target: s
 
 
 async def plan_restore(
-    client: VolumesClient, name: str, *, node: str, id: str, new_name: str, to_node: str, only: bool
+    client: VolumesClient, name: str, *, node: str, id: str, new_name: str = "", to_node: str = "", only: bool = False
 ) -> VolumeRestore:
     """`id` is a backup, snapshot or saved copy, or "" for the latest backup. With a `new_name`, nothing is replaced."""
     volume = (await find_volume(client, name, node=node, copy_id=id)).volume
