@@ -24,8 +24,8 @@ class ContainerLocks:
         self._inventory = inventory
         self._tasks = tasks
         self._operations: set[asyncio.Task[Any]] = set()
-        self._frozen_volumes: dict[asyncio.Event, frozenset[str]] = {}
-        """The names of frozen volumes, keyed by the event that is set when their freeze ends."""
+        self._frozen_volumes: dict[asyncio.Event, tuple[frozenset[str], Callable[[], object]]] = {}
+        """The names of frozen volumes and their `on_delay`, keyed by the event that is set when their freeze ends."""
 
     @asynccontextmanager
     async def locked(self, container_id: str) -> AsyncIterator[Entry]:
@@ -36,10 +36,12 @@ class ContainerLocks:
             yield entry
 
     @contextmanager
-    def delaying_writers(self, volume_names: frozenset[str]) -> Iterator[None]:
+    def delaying_writers(
+        self, volume_names: frozenset[str], *, on_delay: Callable[[], object] = lambda: None
+    ) -> Iterator[None]:
         """Within this context, delay the start of any container that would write to these volumes."""
         thawed = asyncio.Event()
-        self._frozen_volumes[thawed] = volume_names
+        self._frozen_volumes[thawed] = volume_names, on_delay
         try:
             yield
         finally:
@@ -49,6 +51,8 @@ class ContainerLocks:
     async def wait_for_thaw(self, entry: Entry) -> None:
         """Return once no freeze delays the container's start."""
         while (thawed := self._freeze_delaying(entry)) is not None:
+            _, on_delay = self._frozen_volumes[thawed]
+            on_delay()
             await thawed.wait()
 
     @asynccontextmanager
@@ -62,7 +66,7 @@ class ContainerLocks:
                     return
 
     def _freeze_delaying(self, entry: Entry) -> asyncio.Event | None:
-        for thawed, volume_names in self._frozen_volumes.items():
+        for thawed, (volume_names, _) in self._frozen_volumes.items():
             if not entry.record.is_alive and entry.record.writes_to(volume_names):
                 return thawed
         return None

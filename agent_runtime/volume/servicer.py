@@ -20,6 +20,7 @@ from pyswarm.agent_runtime.volume.copies.store import VolumeCopies
 from pyswarm.agent_runtime.volume.exclusion import ContainerExclusion
 from pyswarm.agent_runtime.volume.freeze import VolumeFreezer
 from pyswarm.agent_runtime.volume.merge.merger import FolderMerger
+from pyswarm.agent_runtime.volume.points.jobs import PointJobs
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.log import get_logger
 from pyswarm.common.stored_paths import path_exists
@@ -45,6 +46,10 @@ class VolumeDataService(volume_jobs_pb2_grpc.VolumeDataServicer):
                 result = await self._backups.backup(request)
             case pb.VolumeJob.VERIFY:
                 result = await self._backups.verify(request)
+            case pb.VolumeJob.POINT:
+                result = await self._points.take(request)
+            case pb.VolumeJob.FETCH if request.skips_unchanged and await self._points.are_unchanged(request):
+                result = pb.VolumeJobResult(is_unchanged=True)
             case pb.VolumeJob.FETCH if not any(volume.source_copy_id for volume in request.volumes):
                 result = await self._backups.fetch(request)
             case pb.VolumeJob.PROMOTE | pb.VolumeJob.DROP_REPLICA:
@@ -171,6 +176,10 @@ class VolumeDataService(volume_jobs_pb2_grpc.VolumeDataServicer):
             pool=self.pool,
             snapshotter=self.snapshotter,
         )
+
+    @cached_property
+    def _points(self) -> PointJobs:
+        return PointJobs(self._parts, self._copies, self._freezer.frozen)
 
     @cached_property
     def _jobs(self) -> CopyJobs:

@@ -10,6 +10,7 @@ from pyswarm.cli.api.connection import ConnectedClient
 from pyswarm.cli.client.releases import ObjectDiff, error_of
 from pyswarm.cli.library.progress import NO_PROGRESS
 from pyswarm.cli.library.stacks import releases
+from pyswarm.cli.library.stacks.data_rollback import plan_data_rollback
 from pyswarm.cli.library.stacks.deploy import submit_stack
 from pyswarm.cli.library.stacks.inputs import Inputs
 from pyswarm.cli.library.stacks.releases import RollbackPlan
@@ -85,12 +86,19 @@ class StackClient(ConnectedClient):
         """Return what `rollback_stack` would do, and change nothing."""
         return await releases.plan_rollback(self, stack, to=to)
 
-    async def rollback_stack(self, name: str, *, to: int = 0, wait: bool = False) -> list[StackChange]:
-        """Return a stack to an earlier release, as `pyswarm stack rollback` does."""
-        require_booleans(wait=wait)
+    async def rollback_stack(
+        self, name: str, *, to: int = 0, with_data: bool = False, wait: bool = False
+    ) -> list[StackChange]:
+        """Return a stack to an earlier release, as `pyswarm stack rollback --yes` does."""
+        require_booleans(with_data=with_data, wait=wait)
         services = [row.service for row in await self.services(stack=name)] if wait else []
         async with warning_about_kept_files(self, services):
-            result = await releases.roll_back(self, name, to=to)
+            if with_data:
+                plan = await plan_data_rollback(self, name, to=to)
+                notices.warn_each(plan.uncovered)
+                result = await plan.apply(self)
+            else:
+                result = await releases.roll_back(self, name, to=to)
             return await self._changes_of(name, result, wait=wait)
 
     async def promote(

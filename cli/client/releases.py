@@ -10,7 +10,7 @@ from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.common import previous_release
 from pyswarm.common.concurrency.retry import RECONNECT, Retries
 from pyswarm.common.rules.convergence.model import Convergence, ServiceProgress, Slot
-from pyswarm.common.rules.releases import StackHistory, describe_failure
+from pyswarm.common.rules.releases import StackHistory, data_advice, describe_failure
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.errors import FailedPrecondition, NotFound, Unavailable
 from pyswarm.proto.model.releases import Phase, ReleaseOptions, ReleaseStatus
@@ -52,13 +52,15 @@ class Releases:
     async def submit(self, deploy: StackDeploy) -> StackResult:
         return _result(await self._control.ApplyStack(_apply_request(deploy), timeout=_CALL_SECONDS))
 
-    async def plan_rollback(self, stack: str, *, to: int = 0) -> control_pb2.StackPlan:
-        request = control_pb2.RollbackStackRequest(name=stack, release=to)
+    async def plan_rollback(
+        self, stack: str, *, to: int = 0, with_data: bool = False, point_id: str = ""
+    ) -> control_pb2.StackPlan:
+        request = control_pb2.RollbackStackRequest(name=stack, release=to, with_data=with_data, point_id=point_id)
         return await self._control.PlanRollbackStack(request, timeout=_CALL_SECONDS)
 
-    async def rollback(self, stack: str, *, to: int = 0) -> StackResult:
+    async def rollback(self, stack: str, *, to: int = 0, with_data: bool = False, point_id: str = "") -> StackResult:
         """By default, return to the last release that worked and differs from the current one."""
-        request = control_pb2.RollbackStackRequest(name=stack, release=to)
+        request = control_pb2.RollbackStackRequest(name=stack, release=to, with_data=with_data, point_id=point_id)
         return _result(await self._control.RollbackStack(request, timeout=_CALL_SECONDS))
 
     async def plan_promotion(self, source: str, stack: str, *, release: int = 0) -> control_pb2.StackPlan:
@@ -132,7 +134,7 @@ def error_of(stack: str, status: ReleaseStatus, *, details: str = "") -> FailedP
             f"another command has deployed stack {stack} since, so this version may no longer run",
             remedy=f"{status.note} `pyswarm stack history {stack}` shows whose it is.",
         )
-    remedy = "\n".join(filter(None, (status.note, details, status.failure.remedy)))
+    remedy = "\n".join(filter(None, (status.note, data_advice(stack, status), details, status.failure.remedy)))
     if not status.failure.service:
         return FailedPrecondition(
             f"release {status.number} of stack {stack} failed: {status.failure.reason}", remedy=remedy

@@ -54,7 +54,7 @@ class Instance:
 
     def _new_id(self) -> str:
         token = os.urandom(16).hex()
-        is_written = _write(self._file, f"{_boot_id()}{token}\n")
+        is_written = _write(self._file, f"{boot_id()}{token}\n")
         return self._read_id() if is_written else token
 
     def _read_id(self) -> str:
@@ -62,7 +62,7 @@ class Instance:
             content, stat = self._file.read_bytes(), self._file.stat()
         except FileNotFoundError:
             return ""
-        if not content.startswith(_boot_id().encode()):
+        if not content.startswith(boot_id().encode()):
             return ""
         # Nodes in containers share a boot id, and their run directory may be copied with the disk. A copy of the file
         # has another inode or change time.
@@ -96,10 +96,10 @@ def _membership(paths: NodePaths) -> str:
     It changes with a reboot, a new join or `init --force-new-cluster` (a new Raft id), each of which clears a refusal.
     """
     node = read_node_record(paths.node_file)
-    return _boot_id() + (f"{node.node_id} {node.raft_id}\n" if node is not None else "")
+    return boot_id() + (f"{node.node_id} {node.raft_id}\n" if node is not None else "")
 
 
-def _boot_id() -> str:
+def boot_id() -> str:
     """Return a line that changes with each boot."""
     if sys.platform == "win32":
         # Windows builds the volatile hive HARDWARE at each boot. This is when it wrote the key, in units of 100 ns.

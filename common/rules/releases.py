@@ -7,7 +7,7 @@ from typing import Final
 from msgspec import Struct
 
 from pyswarm.common.values.human import iso_time
-from pyswarm.proto.model.releases import ChangedService, Phase, ReleaseFailure, ReleaseStatus, StackLock
+from pyswarm.proto.model.releases import ChangedService, Phase, ReleaseFailure, ReleaseStatus, RestorePoint, StackLock
 from pyswarm.proto.model.routes import Maintenance
 
 CREATED: Final = "created"
@@ -32,6 +32,13 @@ class StackHistory(Struct, frozen=True):
 def describe_phase(status: ReleaseStatus) -> str:
     if status.phase == Phase.APPLYING and status.stage:
         return f"applying stage {status.stage} of {status.stage_count}"
+    if (
+        status.phase == Phase.APPLYING
+        and status.point is not None
+        and status.point.covered
+        and not status.point.taken_at
+    ):
+        return "taking a restore point"
     return status.phase
 
 
@@ -72,3 +79,30 @@ def describe_maintenance(stack: str, maintenance: Maintenance) -> str:
 
 def describe_lock(stack: str, lock: StackLock) -> str:
     return f"stack {stack} was locked by {lock.user} at {iso_time(lock.since)}: {lock.reason}"
+
+
+def describe_point(point: RestorePoint) -> Iterator[str]:
+    """Yield what a restore point covers, and then a line for each reason for which it leaves volumes out."""
+    if point.covered:
+        yield f"restore point of {_names(volume.name for volume in point.covered)}"
+    yield from describe_omissions(point)
+
+
+def describe_omissions(point: RestorePoint) -> Iterator[str]:
+    omitted: defaultdict[str, list[str]] = defaultdict(list)
+    for volume in point.volumes:
+        if volume.omission:
+            omitted[volume.omission].append(volume.name)
+    yield from (f"no restore point of {_names(names)}: {omission}" for omission, names in omitted.items())
+
+
+def data_advice(stack: str, status: ReleaseStatus) -> str:
+    """Return what has become of the data of a release that did not succeed, and how to take it back."""
+    point = status.point
+    if status.data_notes or point is None or not (status.stage and point.covered and point.release):
+        return " ".join(status.data_notes)
+    return f"If it has damaged the data, `pyswarm stack rollback --with-data {stack}` returns to that from before it."
+
+
+def _names(names: Iterable[str]) -> str:
+    return ", ".join(dict.fromkeys(names))

@@ -2,6 +2,8 @@
 
 from collections.abc import Callable, Collection, Iterable, Sequence
 
+from msgspec.structs import replace
+
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.model.states import StartCondition
 
@@ -15,6 +17,17 @@ def awaited_steps(specs: Sequence[ServiceSpec]) -> frozenset[str]:
 def with_dependencies(specs: Sequence[ServiceSpec], names: Collection[str]) -> frozenset[str]:
     dependencies = {spec.name: [dependency.service for dependency in spec.depends_on] for spec in specs}
     return reachable(names, lambda name: dependencies.get(name, ()))
+
+
+def past_steps(spec: ServiceSpec, specs: Sequence[ServiceSpec], steps: Collection[str]) -> ServiceSpec:
+    """Make a service wait for what these steps need, in place of the steps, which are not going to run."""
+    needs = {each.name: each.depends_on for each in specs if each.name in steps}
+    skipped = reachable(
+        [spec.name], lambda name: (d.service for d in needs.get(name, spec.depends_on) if d.service in needs)
+    )
+    dependencies = (*(item for name in sorted(skipped) for item in needs.get(name, ())), *spec.depends_on)
+    remaining = {item.service: item for item in dependencies if item.service not in steps}
+    return replace(spec, depends_on=tuple(remaining.values())) if len(skipped) > 1 else spec
 
 
 def reachable(start: Iterable[str], neighbours: Callable[[str], Iterable[str]]) -> frozenset[str]:

@@ -10,6 +10,7 @@ from pyswarm.common.specs.storage.backup_labels import backup_label_problems, de
 from pyswarm.common.specs.storage.cluster_volumes import cluster_mount_problems, is_cluster_mount
 from pyswarm.common.specs.storage.mount_target import is_reserved_target
 from pyswarm.common.specs.storage.mount_text import PROPAGATIONS, is_tmpfs_option
+from pyswarm.common.specs.storage.restore_points import point_label_problems
 from pyswarm.common.specs.storage.volume_options import is_node_local_volume, volume_problems
 from pyswarm.common.template.placeholders import has_placeholder, placeholder_problems
 from pyswarm.common.validation.confinement import confinement_problems
@@ -212,7 +213,7 @@ def _volume_problems(mount: Mount, volume: VolumeSpec) -> Iterator[Problem]:
         problems = [*cluster_mount_problems(mount)]
     else:
         problems = [*volume_problems(volume.driver, volume.options), *backup_label_problems(mount)]
-    for message, remedy in (*problems, *default_label_problems(volume.labels)):
+    for message, remedy in (*problems, *default_label_problems(volume.labels), *point_label_problems(volume.labels)):
         yield Problem(f"the volume at {mount.target}: {message}", remedy)
     for text in (*volume.options.values(), *volume.labels.values()):
         yield from placeholder_problems(f"the volume at {mount.target}", text, needs_full_names=True)

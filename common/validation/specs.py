@@ -20,6 +20,7 @@ from pyswarm.common.specs.log_settings import log_driver_problems
 from pyswarm.common.specs.masking import masked_text_problems
 from pyswarm.common.specs.metadata_access import metadata_label_problems
 from pyswarm.common.specs.storage.backup_labels import default_label_problems
+from pyswarm.common.specs.storage.restore_points import point_label_problems
 from pyswarm.common.specs.storage.single_node_labels import single_node_label_problems
 from pyswarm.common.template.spec_texts import ordinal_problems
 from pyswarm.common.validation.companions import companions_problems
@@ -109,6 +110,7 @@ def service_problems(spec: ServiceSpec) -> Iterator[Problem]:
     yield from task_volume_problems(template)
     yield from failover_problems(spec)
     yield from default_label_problems(spec.labels)
+    yield from point_label_problems(spec.labels)
     yield from metadata_label_problems(spec.labels)
     yield from port_label_problems(spec)
     yield from cluster_use_problems(spec)

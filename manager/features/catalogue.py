@@ -9,6 +9,7 @@ from pyswarm.manager.features.metrics.feature import metrics, metrics_servicer
 from pyswarm.manager.features.parts import ManagerParts
 from pyswarm.manager.features.reboots.feature import reboots
 from pyswarm.manager.features.releases.feature import releases
+from pyswarm.manager.features.restore_points.feature import restore_points
 from pyswarm.manager.features.routes.feature import routes
 from pyswarm.manager.features.usage.collector import LeaderUsage
 from pyswarm.manager.features.usage.feature import usage
@@ -25,6 +26,7 @@ def all_features(parts: ManagerParts) -> tuple[Feature, ...]:
         routes(parts),
         volumes(parts, pools),
         backups(parts),
+        restore_points(parts),
         reboots(parts, pools),
         usage(parts, samples),
         autoscaling(parts, samples),

@@ -90,6 +90,7 @@ class PointVolume(Struct, frozen=True, omit_defaults=True, gc=False):
     size_bytes: int = 0
     limit_bytes: int = 0
     omission: str = ""
+    is_attempted: bool = False
 
 
 class RestorePoint(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -299,6 +300,12 @@ class Stack(Struct, frozen=True, omit_defaults=True, gc=False, tag="stack"):
     @property
     def is_releasing(self) -> bool:
         return self.rollout is not None or self.waiting is not None
+
+    @property
+    def is_switching_data(self) -> bool:
+        """Whether a rollback has stopped the services for their data, and must start them before anything else."""
+        status = self.status_of(self.rollout.number) if self.rollout and self.rollout.data.stopped else None
+        return status is not None and not status.stage
 
     @property
     def former_specs(self) -> tuple[ServiceSpec, ...]:

@@ -303,7 +303,8 @@ class OperationVolume(Struct, frozen=True, omit_defaults=True, gc=False):
 
     `new_copy_id` names the copy that is built, and `old_copy_id` the one that the previous data becomes.
     `displaced_copy_id` is for unrelated data that the destination has under the same name. `backup_id` is the snapshot
-    that was made, or the one to restore; a restore without one takes the latest, from `repository`.
+    that was made, or the one to restore; a restore without one takes the latest, from `repository`. For a restore
+    point, it is the earlier copy with which the new one shares files.
     """
 
     volume_id: str = ""
@@ -364,7 +365,7 @@ class VolumeOperation(Struct, frozen=True, omit_defaults=True, gc=False, tag="op
     For a backup that a user requested, which expires no others: "manual".
     """
     label: str = ""
-    """The label of the snapshot to take."""
+    """The label of the snapshot to take. For a conversion: the name of the service."""
     images: tuple[str, ...] = ()
     """The images that the destination of a move pulls before the tasks stop."""
     copy_node_id: str = ""
@@ -376,7 +377,7 @@ class VolumeOperation(Struct, frozen=True, omit_defaults=True, gc=False, tag="op
     former_images: tuple[str, ...] = ()
     """For a conversion: once the operation is ready, no task with these images starts on the volumes."""
     former_task_ids: tuple[str, ...] = ()
-    """For a conversion: the tasks of the old version."""
+    """For a conversion: the tasks of the old version, its last one first."""
     labels: Mapping[str, str] = {}
     """Those of the volumes that a restore point creates."""
 
@@ -401,6 +402,10 @@ class VolumeOperation(Struct, frozen=True, omit_defaults=True, gc=False, tag="op
     def is_conversion(self) -> bool:
         """Whether it copies existing cluster volumes between the pool and devices."""
         return self.kind is OperationKind.CREATE and any(volume.old_copy_id for volume in self.volumes)
+
+    @property
+    def takes_point(self) -> bool:
+        return self.point is not None and self.kind is OperationKind.SNAPSHOT
 
     @property
     def guards_conversion(self) -> bool:

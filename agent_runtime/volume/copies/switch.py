@@ -104,6 +104,9 @@ class VolumeSwitch:
                 self._volumes.swap(name, replaced)
         self._sync()
 
+    def is_active(self, name: str, copy_id: str) -> bool:
+        return _read(self._volumes.root / name / _ACTIVATED) == copy_id
+
     def needs_retiring(self, name: str, copy_id: str) -> bool:
         if path_exists(self._copies.path(copy_id)) or path_exists(self._retired_mark(copy_id)):
             return False

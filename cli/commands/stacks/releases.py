@@ -1,21 +1,27 @@
 """The commands for a stack's releases: `history`, `diff`, `rollback`, `promote`, `wait`, `abort`, `lock`, `unlock`."""
 
+from collections.abc import Awaitable, Callable
+from functools import partial
+
 import click
 
-from pyswarm.cli.client.control import connect
+from pyswarm.cli import notices
+from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.releases import error_of
 from pyswarm.cli.client.run import query_with, run_with
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands import pass_settings
-from pyswarm.cli.commands.confirmation import yes_option
+from pyswarm.cli.commands.confirmation import confirm, yes_option
 from pyswarm.cli.commands.following import TerminalProgress, background_wait, run_and_follow
 from pyswarm.cli.commands.hand_changes import confirm_overwriting
 from pyswarm.cli.commands.shared import echo_list, echo_stderr, format_option, quiet_option
 from pyswarm.cli.commands.stacks.plan import echo_changes, echo_stack_plan
 from pyswarm.cli.flags.waiting import wait_options, wait_timeout_option
 from pyswarm.cli.library.stacks import releases
+from pyswarm.cli.library.stacks.data_rollback import plan_data_rollback
 from pyswarm.cli.library.volumes.kept_warnings import warning_about_kept_files
 from pyswarm.cli.library.waits.releases import follow_release, release_number, wait_for_end
+from pyswarm.cli.records import StackResult
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.services.releases import RELEASE_COLUMNS, diff_lines, release_row
 from pyswarm.common.clock import SYSTEM_CLOCK
@@ -66,27 +72,44 @@ def diff(settings: Settings, name: str, old: int | None, new: int | None) -> Non
 
 @click.command(cls=Command, help="Return a stack to an earlier release. Runs no one-time step, and waits for the rest.")
 @click.option("--to", type=_NUMBER, metavar="RELEASE", help="Its number (default: the last other one that worked)")
+@click.option(
+    "--with-data",
+    is_flag=True,
+    help="Also return its volumes to that release's restore point, by default the newest. Later writes are set aside",
+)
 @_dry_run_option
+@yes_option
 @wait_options("the services converge")
 @_quiet_option
 @click.argument("name", metavar="STACK")
 @pass_settings
-def rollback(settings: Settings, to: int | None, dry_run: bool, detach: bool, quiet: bool, name: str) -> None:
-    async def roll_back() -> None:
+def rollback(
+    settings: Settings, to: int | None, with_data: bool, dry_run: bool, yes: bool, detach: bool, quiet: bool, name: str
+) -> None:
+    async def roll_back(submit: Callable[[ControlClient], Awaitable[StackResult]]) -> None:
         async with connect(settings) as client:
             services = [] if detach else [row.service for row in await client.services(stack=name)]
             async with warning_about_kept_files(client, services):
-                result = await releases.roll_back(client, name, to=to or 0)
+                result = await submit(client)
                 echo_changes(result.changes)
                 if not detach:
                     async with background_wait():
                         await follow_release(client, name, result, TerminalProgress(quiet=quiet))
 
-    if dry_run:
+    status_command = f"pyswarm stack wait {name}"
+    if with_data:
+        data_plan = query_with(connect(settings), lambda client: plan_data_rollback(client, name, to=to or 0))
+        notices.warn_each(data_plan.warnings if dry_run else data_plan.uncovered)
+        if dry_run:
+            click.echo("\n".join((escape_line(data_plan.effect), *data_plan.details)))
+        else:
+            confirm(data_plan.effect, yes=yes)
+            run_and_follow(roll_back(data_plan.apply), status_command=status_command)
+    elif dry_run:
         plan = query_with(connect(settings), lambda client: releases.plan_rollback(client, name, to=to or 0))
         echo_stack_plan(plan.planned)
     else:
-        run_and_follow(roll_back(), status_command=f"pyswarm stack wait {name}")
+        run_and_follow(roll_back(partial(releases.roll_back, stack=name, to=to or 0)), status_command=status_command)
 
 
 @click.command(

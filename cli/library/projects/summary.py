@@ -13,6 +13,7 @@ from pyswarm.common.rules.tasks.member_groups import member_groups, shared_node_
 from pyswarm.common.specs.inferred_settings import ORDER_LABEL, RESTART_LABEL
 from pyswarm.common.specs.masking import masked_spec
 from pyswarm.common.specs.storage.volume_options import is_cluster_mount
+from pyswarm.proto.model.releases import RestorePoint
 from pyswarm.proto.model.spec import ServiceSpec, container_images_of, images_of, mounts_of
 from pyswarm.proto.model.states import MountType
 from pyswarm.proto.v1 import control_pb2 as pb
@@ -108,6 +109,7 @@ class Summary(Struct, frozen=True):
     """The project's files that were read."""
     file_changes: tuple[FileChanges, ...] = ()
     member_groups: tuple[MemberGroupSummary, ...] = ()
+    restore_point: RestorePoint = RestorePoint()
 
     @property
     def has_changes(self) -> bool:

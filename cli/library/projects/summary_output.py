@@ -8,7 +8,7 @@ import msgspec
 
 from pyswarm.cli.library.projects.mounts import MountKind
 from pyswarm.cli.library.projects.summary import MemberGroupSummary, MountSummary, ServiceSummary, Summary
-from pyswarm.cli.view.services.stack_plan import describe_downtime
+from pyswarm.cli.view.services.stack_plan import describe_downtime, point_lines
 from pyswarm.common.printable import escape_line
 
 _VERBS: Final = {"created": "create", "updated": "update", "removed": "remove", "converted": "convert", "kept": "keep"}
@@ -27,6 +27,7 @@ def summary_text(summary: Summary) -> str:
     lines += filter(None, [describe_downtime([each.name for each in summary.services if each.is_interrupted])])
     lines += map(_member_line, summary.member_groups)
     lines += _replica_lines(summary.services)
+    lines += point_lines(summary.restore_point)
     if summary.mounts:
         lines += ["Mounts:", *_columns([_mount_row(mount) for mount in summary.mounts])]
     if any(mount.is_new and mount.row.kind is MountKind.MERGE and not mount.row.read_only for mount in summary.mounts):
@@ -52,6 +53,7 @@ def summary_json(summary: Summary) -> dict[str, Any]:
         "files": summary.files,
         "file_changes": msgspec.to_builtins(summary.file_changes),
         "member_groups": msgspec.to_builtins(summary.member_groups),
+        "restore_point": [{"name": v.name, "omission": v.omission} for v in summary.restore_point.volumes],
     }
 
 

@@ -57,6 +57,8 @@ from pyswarm.cli.settings import Settings
 from pyswarm.common.specs.content_policy import ContentPolicy
 from pyswarm.common.specs.storage.image_mounts import merges_of
 from pyswarm.common.values.object_name import stack_service_name
+from pyswarm.proto.codec.messages import from_message
+from pyswarm.proto.model.releases import RestorePoint
 from pyswarm.proto.model.spec import ServiceSpec, configs_of, route_secret_names, secrets_of
 from pyswarm.proto.v1 import control_pb2 as pb
 
@@ -157,7 +159,7 @@ class _DeployPlanner:
         summary = await self._with_warnings(summary, services=services, specs=specs, from_managers=planned.warnings)
         summary = await self._with_details(summary)
         return ProjectPlan(
-            summary=summary,
+            summary=replace(summary, restore_point=from_message(planned.point, RestorePoint)),
             request=self._request,
             deploy=replace(deploy, unchanged_since=planned.version),
             specs=specs,

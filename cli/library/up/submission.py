@@ -25,6 +25,7 @@ from pyswarm.cli.library.up.first_merges import expect_first_merges
 from pyswarm.cli.library.up.plan import DeployedStack, ProjectPlan, UpOptions, read_stack, starting_specs
 from pyswarm.cli.library.up.progress import UpProgress
 from pyswarm.cli.library.up.stale_folders import stale_volumes
+from pyswarm.cli.library.waits.releases import report_end
 from pyswarm.cli.records import StackDeploy
 from pyswarm.cli.settings import Settings
 from pyswarm.common.concurrency.dedicated_task import run_together
@@ -158,7 +159,7 @@ async def watch_release(client: ControlClient, stack: str, number: int, progress
 
     with progress.waiting():
         status = await client.releases.wait(stack, number, show)
-    notices.warn_each(status.warnings)
+    report_end(status)
 
     failed = status.failure.service if status.failure is not None else ""
     details = ""

@@ -43,7 +43,7 @@ class SavedVolume(Struct, frozen=True):
 class SavedData(Struct, frozen=True, kw_only=True):
     """One thing that can be brought back. `expires_at` is 0 if it stays, and `size_bytes` if that is not known.
 
-    A restore point has the `release` that ran on its data. Files have a `service`, and all else has `volumes`.
+    A restore point has the `release` that has taken it. Files have a `service`, and all else has `volumes`.
     """
 
     id: str
@@ -169,7 +169,7 @@ def _as_marked(item: SavedData, mark: PointMark | None) -> Sequence[SavedData]:
         return (item,)
     item = replace(item, stack=mark.stack, expires_at=mark.expires_at)
     if mark.purpose == PointPurpose.RELEASE:
-        origin = f"the data of release {mark.release}"
+        origin = f"before release {mark.release}"
         return (replace(item, id=mark.id, kind="restore point", origin=origin, release=mark.release),)
     return (replace(item, origin="left by a failed conversion"),) if mark.purpose == PointPurpose.CONVERTED else ()
 

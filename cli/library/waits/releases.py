@@ -9,8 +9,9 @@ from pyswarm.cli.library.waits.services import wait_for_goals
 from pyswarm.cli.records import StackResult
 from pyswarm.common import previous_release
 from pyswarm.common.rules.convergence.model import Goal
+from pyswarm.common.rules.releases import describe_omissions
 from pyswarm.proto.errors import NotFound
-from pyswarm.proto.model.releases import ReleaseStatus
+from pyswarm.proto.model.releases import Phase, ReleaseStatus, RestorePoint
 
 
 async def follow_release(client: ControlClient, stack: str, result: StackResult, progress: Progress) -> None:
@@ -47,8 +48,19 @@ async def wait_for_end(client: ControlClient, stack: str, number: int, progress:
         show_release(state)
 
     status = await client.releases.wait(stack, number, show)
-    notices.warn_each(status.warnings)
+    report_end(status)
     return status
+
+
+def report_end(status: ReleaseStatus) -> None:
+    """A failure's notes are in its error."""
+    notices.warn_each(status.warnings)
+    if status.point is not None and status.stage:
+        # The plan has named the volumes that the managers knew they could not cover.
+        refused = tuple(volume for volume in status.point.volumes if volume.is_attempted)
+        notices.warn_each(f"there is {line}" for line in describe_omissions(RestorePoint(volumes=refused)))
+    for note in status.data_notes if status.phase == Phase.SUCCEEDED else ():
+        notices.note(note)
 
 
 async def routed_services(client: ControlClient, stack: str, result: StackResult) -> set[str]:

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 
 from pyswarm.cli.view.table import Row, column
 from pyswarm.common.printable import escape_line
-from pyswarm.common.rules.releases import describe_failure, describe_hand_changes, describe_phase
+from pyswarm.common.rules.releases import describe_failure, describe_hand_changes, describe_phase, describe_point
 from pyswarm.common.values.human import ago, iso_time
 from pyswarm.proto.model.releases import Phase, ReleaseStatus
 
@@ -43,6 +43,9 @@ def _details(status: ReleaseStatus) -> Iterator[str]:
     yield from (f"overwrote {line}" for line in describe_hand_changes(status.reverted))
     yield from (f"then by hand {line}" for line in describe_hand_changes(status.changed_by_hand))
     yield from (f"its image {image} is lost" for image in status.lost_images)
+    if status.point is not None and status.stage:
+        yield from describe_point(status.point)
+    yield from status.data_notes
 
 
 def diff_lines(kind: str, name: str, action: str, differences: Sequence[str]) -> Iterator[str]:

@@ -3,7 +3,11 @@
 from collections.abc import Iterator, Sequence
 
 from pyswarm.common.printable import escape_line
+from pyswarm.common.rules.releases import describe_omissions
 from pyswarm.common.values.human import plural
+from pyswarm.common.values.units import format_bytes
+from pyswarm.proto.codec.messages import from_message
+from pyswarm.proto.model.releases import RestorePoint
 from pyswarm.proto.v1 import control_pb2 as pb
 
 _VERBS = {
@@ -23,6 +27,7 @@ def plan_text(plan: pb.StackPlan) -> str:
         lines += map(escape_line, _service(service))
     if downtime := describe_downtime(interrupted_names(plan)):
         lines.append(escape_line(downtime))
+    lines += map(escape_line, point_lines(from_message(plan.point, RestorePoint)))
     starts = [task for service in plan.services for task in service.tasks]
     unplaced = sum(bool(task.why_not) for task in starts)
     stopped = sum(service.stopped for service in plan.services)
@@ -43,6 +48,15 @@ def interrupted_names(plan: pb.StackPlan) -> list[str]:
 
 def describe_downtime(names: Sequence[str]) -> str:
     return f"Down until the new tasks are ready: {', '.join(names)}" if names else ""
+
+
+def point_lines(point: RestorePoint) -> Iterator[str]:
+    if point.covered:
+        names = ", ".join(dict.fromkeys(volume.name for volume in point.covered))
+        limits = sorted({volume.limit_bytes for volume in point.covered} - {0})
+        limit = f" (a local volume only up to {' or '.join(map(format_bytes, limits))})" if limits else ""
+        yield f"First, a restore point is taken of {names}{limit}."
+    yield from (f"There will be {line}." for line in describe_omissions(point))
 
 
 def _action(change: pb.StackChange) -> str:

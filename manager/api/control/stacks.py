@@ -42,8 +42,10 @@ from pyswarm.manager.core.operations.stacks import DeployOptions, StackChange, e
 from pyswarm.manager.core.orchestrator.start_order import describe_dependencies
 from pyswarm.manager.core.references.payloads import newest_secret
 from pyswarm.manager.core.references.proxy_network import as_requested
+from pyswarm.manager.core.releases.data_rollback import draft_data_rollback
 from pyswarm.manager.core.releases.history import check_unchanged_since, require_release, require_stack
 from pyswarm.manager.core.releases.promotion import draft_promotion
+from pyswarm.manager.core.releases.restore_points import predict_point
 from pyswarm.manager.core.releases.rollback import draft_rollback
 from pyswarm.manager.core.releases.submission import (
     Author,
@@ -57,15 +59,16 @@ from pyswarm.manager.core.releases.submission import (
 from pyswarm.manager.core.releases.transitions import Context, next_baseline
 from pyswarm.manager.core.tasks.deferred_defaults import DESCRIPTIONS, noticeable_defaults
 from pyswarm.manager.store.batch import check_fits_one_entry
-from pyswarm.manager.store.changes import Plan, Update
+from pyswarm.manager.store.changes import Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.codec.messages import check_understood, from_message
+from pyswarm.proto.codec.messages import check_understood, from_message, to_message
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.objects import STACK_LABEL, Service
 from pyswarm.proto.model.releases import ReleaseOptions, ReleasePolicy
 from pyswarm.proto.model.spec import ConfigSpec, SecretSpec, ServiceSpec
 from pyswarm.proto.v1 import control_pb2 as pb
+from pyswarm.proto.v1 import types_pb2
 
 FORECAST_SECONDS: Final = 15.0
 """Half of the CLI's timeout, so that a stack that is too large to simulate can still be deployed."""
@@ -153,6 +156,14 @@ class StackMethods(StoreServicer):
             plan = with_found_folders(snapshot, draft.plan, folders)
             message = _plan_message(snapshot, plan, draft.changes, warnings, self._clock, rights, self._features)
             message.reverted_changes.extend(reverted_changes(snapshot, draft))
+            if (
+                draft.has_changes
+                and not draft.is_one_off
+                and (point := predict_point(snapshot, draft.release, draft.rollout))
+            ):
+                message.point.CopyFrom(to_message(point, types_pb2.RestorePoint))
+            if draft.rollout.data.restored is not None:
+                message.restored_point.CopyFrom(to_message(draft.rollout.data.restored, types_pb2.RestorePoint))
             return message
 
         return await in_callers_thread(dry_run)
@@ -242,7 +253,12 @@ def _rollback_decision(request: pb.RollbackStackRequest) -> Drafter:
 
     def decide(context: Context) -> Draft:
         require_stack(if_visible(context.snapshot, request.name), request.name)
-        return draft_rollback(context, request.name, request.release)
+        if not request.with_data:
+            return draft_rollback(context, request.name, request.release)
+        # It stops every service, and replaces their data.
+        services = context.snapshot.services_of_stack(request.name)
+        authorize(caller_rights(), context.snapshot, [Delete("service", service.id) for service in services])
+        return draft_data_rollback(context, request.name, request.release, point_id=request.point_id)
 
     return decide
 

@@ -101,6 +101,7 @@ class StackEdit(Struct, frozen=True, kw_only=True):
     removed_networks: Collection[str] = ()
     recreated: Collection[str] = ()
     restarted: Collection[str] = ()
+    started: Collection[str] = ()
     is_deploy: bool = True
     hand_changes: Mapping[str, tuple[HandChange, ...]] = {}
     """Those that the services have afterwards, by name."""
@@ -341,8 +342,8 @@ def _service_step(
     if spec.name in edit.deferred_defaults:
         existing = replace(existing, deferred_defaults=edit.deferred_defaults[spec.name])
     closes_ports = edit.is_deploy and bool(closable_ports(view, existing))
-    if edit.is_deploy and (existing.is_stopped or existing.deferred_defaults):
-        existing = replace(started(existing), deferred_defaults=())
+    if spec.name in edit.started or (edit.is_deploy and (existing.is_stopped or existing.deferred_defaults)):
+        existing = replace(started(existing), deferred_defaults=() if edit.is_deploy else existing.deferred_defaults)
         if existing.spec == spec and not closes_ports:
             return (Update(existing),), StackChange(existing.id, spec.name, "updated")
     if existing.spec == spec and not closes_ports:

@@ -18,6 +18,11 @@ def abort_release(snapshot: Snapshot, name: str, number: int, *, user: str) -> t
     """Ask the leader to end a release, by default the oldest unfinished one. Also return its number."""
     stack = require_stack(snapshot, name)
     if stack.rollout is not None and number in (0, stack.rollout.number):
+        if stack.rollout.data.stopped:
+            raise FailedPrecondition(
+                f"the rollback of stack {name} has begun to restore its data, on which the newer version must not run",
+                remedy=f"Follow it with `pyswarm stack wait {name}`. The data that it replaces is saved.",
+            )
         number, stack = stack.rollout.number, replace(stack, rollout=replace(stack.rollout, aborted_by=user))
     elif stack.waiting is not None and number in (0, stack.waiting.number):
         number, stack = stack.waiting.number, replace(stack, waiting=replace(stack.waiting, aborted_by=user))

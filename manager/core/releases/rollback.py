@@ -1,6 +1,6 @@
 """Draft the release that returns a stack to an earlier one (pure)."""
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 from msgspec.structs import replace
 
@@ -28,13 +28,16 @@ from pyswarm.manager.core.releases.transitions import Context
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.releases import (
+    DataWork,
     Release,
     Rollout,
 )
 from pyswarm.proto.model.spec import ServiceSpec
 
 
-def draft_rollback(context: Context, name: str, number: int = 0) -> Draft:
+def draft_rollback(
+    context: Context, name: str, number: int = 0, *, data: DataWork | None = None, forgotten_steps: Collection[str] = ()
+) -> Draft:
     """Return to a release, by default the rollback target. It runs no one-time step, and removes what came later."""
     snapshot = context.snapshot
     stack = require_stack(snapshot, name)
@@ -54,8 +57,11 @@ def draft_rollback(context: Context, name: str, number: int = 0) -> Draft:
     steps |= set(status_of(stack, number).completed_services)
     rollout = Rollout(
         is_rollback=True,
+        data=data or DataWork(),
         services=tuple(name for name in names if name not in steps),
-        removed=tuple(sorted({spec.name for each in others for spec in each.services}.difference(names))),
+        removed=tuple(
+            sorted({spec.name for each in others for spec in each.services}.difference(names).union(forgotten_steps))
+        ),
         networks=tuple(networks),
         removed_networks=tuple(sorted({spec.name for each in others for spec in each.networks}.difference(networks))),
     )

@@ -35,12 +35,13 @@ from pyswarm.manager.core.releases.history import (
     with_status,
     write_stack,
 )
+from pyswarm.manager.core.releases.restore_points import end_point, point_deadline
 from pyswarm.manager.core.releases.seeds import drop_used_seeds
 from pyswarm.manager.core.releases.transitions import Context
 from pyswarm.manager.store.changes import Change, NewId, Plan
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import SwarmError
-from pyswarm.proto.model.releases import Phase, ReleaseFailure, ReleasePolicy, Rollout, Stack
+from pyswarm.proto.model.releases import DataStep, Phase, ReleaseFailure, ReleasePolicy, Rollout, Stack
 
 LAST_OUTPUT_SECONDS: Final = 3.0
 """An undo removes a new service with its logs. Whoever watches the release gets this long to read them."""
@@ -71,7 +72,7 @@ def advance(
 ) -> Step:
     context = Context(snapshot, now=now, new_id=new_id, hooks=hooks)
     recheck_at = None
-    if stack.waiting is not None:
+    if stack.waiting is not None and not stack.is_switching_data:
         if (step := _end_wait(context, stack, stack.waiting)) is not None:
             return step
         recheck_at = _deadline(stack, stack.waiting)
@@ -162,6 +163,8 @@ class _Advance:
         is_undoing = self._status.phase == Phase.UNDOING
         if self._rollout.aborted_by:
             return self._abort(is_undoing=is_undoing)
+        if self._rollout.data.step:
+            return self._await_data()
         if not is_undoing and self._rollout.undo_at and self._status.failure is not None:
             if self._context.now < self._rollout.undo_at:
                 return Step(plan=Plan(recheck_at=self._rollout.undo_at))
@@ -183,6 +186,15 @@ class _Advance:
         return replace(
             step, progress=judgement.progress, stopwatches={} if step.plan.changes else judgement.stopwatches
         )
+
+    def _await_data(self) -> Step:
+        """A restore point must not hold a deploy up, whatever keeps it from being taken."""
+        if self._rollout.data.step != DataStep.POINT:
+            return Step()
+        deadline = point_deadline(self._stack, self._rollout)
+        if self._context.now < deadline:
+            return Step(plan=Plan(recheck_at=deadline))
+        return self._write(end_point(self._stack, now=self._context.now), "no longer waits for its restore point")
 
     def _patience(self) -> Patience:
         """A long watch must not delay a stage that does not need the service. The last stage watches all again."""
@@ -368,7 +380,10 @@ class _Advance:
         return self._write(stack, f"could not be undone: {cause.reason}")
 
     def _undone_note(self) -> str:
-        note = f"All services of stack {self._stack.id} run their previous version. Data that they wrote stays."
+        if self._rollout.is_rollback and not self._status.stage:
+            return "It has changed no service's version."
+        note = f"All services of stack {self._stack.id} run their previous version."
+        note += " Other data that they wrote stays." if self._status.data_notes else " Data that they wrote stays."
         if steps := [former.name for former in self._baseline.services if former.is_step and former.spec is not None]:
             note += f" The previous version of {', '.join(steps)} was not run again."
         return note

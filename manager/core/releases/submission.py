@@ -71,7 +71,8 @@ class Draft(Struct, frozen=True, kw_only=True):
 
     @property
     def has_changes(self) -> bool:
-        return any(change.action not in ("unchanged", "kept") for change in self.changes)
+        restores_data = self.rollout.data.restored is not None
+        return restores_data or any(change.action not in ("unchanged", "kept") for change in self.changes)
 
     @property
     def is_one_off(self) -> bool:
@@ -150,7 +151,8 @@ def submit(context: Context, draft: Draft, author: Author) -> Submission:
         stack = transitions.wait_for_step(stack, number, step)
     else:
         stack = transitions.begin(context, stack, release, draft.changes)
-        if not transitions.requests_before_stage(snapshot, stack, release):
+        awaits_data = stack.rollout is not None and stack.rollout.data.step
+        if not awaits_data and not transitions.requests_before_stage(snapshot, stack, release):
             whole = draft.plan, tuple(draft.changes)
             stack, plan, applied = transitions.apply_stage(context, stack, release, draft.payloads, whole=whole)
             changes = plan.changes
@@ -165,6 +167,11 @@ def check_may_release(snapshot: Snapshot, draft: Draft, author: Author) -> None:
     stack = snapshot.stack(draft.release.stack) or Stack(draft.release.stack)
     if not _is_stored_as_deployment(snapshot, draft):
         check_stores_releases(snapshot, stack.id)
+    if stack.is_switching_data:
+        raise FailedPrecondition(
+            f"stack {stack.id} is in the middle of restoring its data",
+            remedy=f"Try again after `pyswarm stack wait {stack.id}`. `pyswarm volume ls --nodes` shows the progress.",
+        )
     if stack.lock is not None and not (draft.rollout.is_rollback and stack.lock.user == author.name):
         raise FailedPrecondition(
             describe_lock(stack.id, stack.lock), remedy=f"When that is over, run `pyswarm stack unlock {stack.id}`."
@@ -233,7 +240,8 @@ def _without_new_release(context: Context, stack: Stack, draft: Draft) -> Submis
     unfinished = stack.waiting or stack.rollout
     number = unfinished.number if unfinished is not None else stack.current
     is_repeated = number and has_same_content(require_release(snapshot, stack.id, number), draft.release)
-    if not is_repeated or any(step.changes for step in draft.payloads):
+    involves_data = any(each.data.restored for each in (rollout, unfinished) if each is not None)
+    if not is_repeated or involves_data or any(step.changes for step in draft.payloads):
         return None
 
     if unfinished is not None:

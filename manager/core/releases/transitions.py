@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.convergence.service_state import ServiceState
 from pyswarm.common.rules.releases import describe_hand_changes
-from pyswarm.common.specs.start_dependencies import awaited_steps
+from pyswarm.common.specs.start_dependencies import awaited_steps, past_steps
 from pyswarm.common.specs.storage.image_mounts import first_merges
 from pyswarm.manager.core.hooks import Hooks
 from pyswarm.manager.core.operations.registry_logins import with_service_logins
@@ -35,6 +35,7 @@ from pyswarm.manager.core.releases.folders import (
 )
 from pyswarm.manager.core.releases.hand_changes import overwritten_changes
 from pyswarm.manager.core.releases.history import status_of, with_replaced_payloads, with_status
+from pyswarm.manager.core.releases.restore_points import plan_point, with_point
 from pyswarm.manager.core.releases.stages import stages_of
 from pyswarm.manager.store.changes import Change, NewId, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
@@ -42,6 +43,7 @@ from pyswarm.proto.model.health import HealthState
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.releases import (
     Baseline,
+    DataWork,
     Phase,
     Release,
     ReleaseFailure,
@@ -76,6 +78,8 @@ def edit_of(snapshot: Snapshot, rollout: Rollout, release: Release, names: Colle
     if rollout.is_rollback:
         skipped = {spec.name for spec in release.services}.difference(rollout.services)
         specs = without_skipped_steps(snapshot, [restored_spec(snapshot, s, is_undo=False) for s in specs], skipped)
+        if rollout.data.restored is not None:
+            specs = [past_steps(spec, release.services, skipped) for spec in specs]
 
     kept = [service for name in rollout.kept if name in names and (service := snapshot.service_by_name(name))]
     networks = set(rollout.networks)
@@ -87,6 +91,7 @@ def edit_of(snapshot: Snapshot, rollout: Rollout, release: Release, names: Colle
         removed_networks=rollout.removed_networks,
         recreated=frozenset(rollout.recreated),
         restarted=frozenset(rollout.restarted),
+        started=frozenset(rollout.data.stopped),
         is_deploy=not rollout.is_rollback,
         hand_changes={service.spec.name: service.hand_changes for service in kept},
     )
@@ -124,6 +129,12 @@ def begin(context: Context, stack: Stack, release: Release, changes: Sequence[St
     rollout, states = stack.waiting, context.states(stack.id)
     assert rollout is not None
     baseline, working = next_baseline(stack, states), _working_services(stack, states)
+    point = plan_point(context.snapshot, release, rollout)
+    if rollout.data.restored is not None:  # if it fails, no older service may return without its data
+        baseline, rollout = (
+            Baseline(number=stack.current),
+            replace(rollout, data=replace(rollout.data, since=context.now)),
+        )
     if stack.rollout is not None:
         stack = supersede(stack, stack.rollout.number, by=rollout.number, now=context.now)
 
@@ -148,9 +159,11 @@ def begin(context: Context, stack: Stack, release: Release, changes: Sequence[St
         steps=tuple(
             sorted(steps | unscheduled_jobs(release) | {n for n, state in states.items() if state.has_given_up})
         ),
-        changed_nothing=rollout.options.policy == ReleasePolicy.PAUSE and not changed,
+        changed_nothing=rollout.options.policy == ReleasePolicy.PAUSE and not changed and not rollout.data.step,
     )
     stack = replace(stack, rollout=rollout, waiting=None, baseline=baseline, current=rollout.number)
+    if point is not None:
+        stack = with_point(stack, replace(point, id=context.new_id()), now=context.now)
     return with_status(stack, rollout.number, phase=Phase.APPLYING.value, stage_count=len(stages), note="")
 
 
@@ -277,6 +290,7 @@ def begin_undo(
     rollout = replace(
         rollout,
         aborted_by="",
+        data=DataWork(),
         checks=tuple(checks),
         has_final_checks=False,
         changed_nothing=False,

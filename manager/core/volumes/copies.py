@@ -42,6 +42,22 @@ def was_left_by_move(copy: VolumeCopy) -> bool:
     return known_reason(copy.origin).code == ReasonCode.MOVED
 
 
+def find_point(snapshot: Snapshot, name: str, copy_id: str) -> tuple[ManagedVolume | None, str]:
+    """Return the record that can be restored from a restore point's copy or snapshot, and the node that has that."""
+    for volume in snapshot.found_by(ManagedVolume, "volume", name):
+        if volume.cluster is not None and any(snap.id == copy_id for snap in volume.cluster.snapshots):
+            return volume, volume.node_id
+        for copy in volume.copies if volume.cluster is None else ():
+            if copy.id == copy_id and copy.state is CopyState.RETAINED:
+                return volume, copy.node_id
+    return None, ""
+
+
+def without_points(volume: ManagedVolume) -> ManagedVolume:
+    """Have the copies that restore points have made of a `local` volume discarded."""
+    return with_copies(volume, *(replace(copy, state=CopyState.DISCARDING) for copy in volume.copies if copy.point))
+
+
 def with_copies(volume: ManagedVolume, *copies: VolumeCopy) -> ManagedVolume:
     """Add the copies, or replace those that have their ids."""
     by_id = {copy.id: copy for copy in (*volume.copies, *copies) if copy.id}
@@ -82,4 +98,5 @@ def write_after_cleanup(snapshot: Snapshot, volume: ManagedVolume) -> Change:
 
 def only_copies(record: ManagedVolume) -> ManagedVolume:
     """Return the record of a removed volume that still has retained copies."""
+    record = without_points(record)
     return replace(record, former_node_ids=(), relocated_at=0.0, policy=BackupPolicy(), policy_since=0.0)

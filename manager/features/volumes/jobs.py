@@ -102,7 +102,9 @@ def _operation_jobs(snapshot: Snapshot, operation: VolumeOperation, node_id: str
     is_backing_off = bool(operation.retry.not_before)  # transitions.py clears it when that time has come
     if is_backing_off or target_problem(snapshot, operation):
         return
-    is_cluster = is_cluster_operation(snapshot, operation)
+    if operation.is_ready and operation.phase <= OperationPhase.FETCHING:
+        return
+    is_cluster = is_cluster_operation(snapshot, operation) and not operation.takes_point
     actions = operation_actions(operation, node_id) if is_cluster else [_action_on(operation, node_id)]
     for action in filter(None, actions):
         yield OperationJob(_job_id(operation.id, action, operation.retry.attempt), action, operation)
@@ -180,6 +182,8 @@ def copy_to_confirm(job: CleanupJob) -> VolumeCopy | None:
     """
     if job.copy is None or job.action != pb.VolumeJob.DISCARD or job.volume.cluster is not None:
         return None
+    if job.copy.point is not None:
+        return None
     key = (CopyState.RETAINED, job.copy.node_id, job.copy.created_at)
     return next((copy for copy in job.volume.copies if (copy.state, copy.node_id, copy.created_at) == key), None)
 
@@ -195,10 +199,12 @@ def _needs_target(operation: VolumeOperation) -> bool:
 
 
 def _action_on(operation: VolumeOperation, node_id: str) -> "pb.VolumeJob.Action.ValueType | None":
-    """Return the node's part in the current phase of an operation on `local` volumes."""
+    """Return the node's part in the current phase of an operation on `local` volumes, or of a restore point."""
     is_source = node_id == operation.source_node_id
     is_destination = node_id == operation.destination_node_id
     match operation.phase:
+        case OperationPhase.RUNNING if is_source and operation.takes_point:
+            return pb.VolumeJob.POINT
         case OperationPhase.RUNNING if is_source:
             return pb.VolumeJob.BACKUP if operation.kind is OperationKind.BACKUP else pb.VolumeJob.VERIFY
         case OperationPhase.FETCHING if operation.copy_node_id:
@@ -229,7 +235,8 @@ def _cleanup_message(job: CleanupJob) -> pb.VolumeJob:
     entry = message.volumes.add(name=job.volume.name, copy_id=job.copy.id if job.copy else "")
     if (retained := copy_to_confirm(job)) is not None:
         entry.replaced_copy_id = retained.id
-    if job.volume.cluster is not None:
+    is_in_pool = job.copy is None or job.copy.point is None  # a converted volume may still have a `local` point
+    if job.volume.cluster is not None and is_in_pool:
         entry.copy_id = entry.copy_id or job.volume.cluster.copy_id
         entry.pool.CopyFrom(pool_volume(job.volume))
         if job.copy is not None and job.copy.device_id != entry.pool.device_id:
@@ -244,6 +251,10 @@ def _operation_message(snapshot: Snapshot, job: OperationJob) -> pb.VolumeJob:
 
     if action == pb.VolumeJob.PRECOPY:
         message.images.extend(operation.images)
+    elif action == pb.VolumeJob.POINT:
+        message.former_task_ids.extend(operation.former_task_ids)
+        message.labels.update(operation.labels)
+    message.skips_unchanged = action == pb.VolumeJob.FETCH and operation.guards_conversion
 
     if action in (pb.VolumeJob.SERVE, pb.VolumeJob.RECEIVE, pb.VolumeJob.PRECOPY, pb.VolumeJob.COMPARE):
         sender_id = operation.copy_node_id or operation.source_node_id
@@ -265,6 +276,8 @@ def _job_volume(snapshot: Snapshot, job: OperationJob, volume: OperationVolume) 
         entry.copy_id = volume.old_copy_id
     elif action == pb.VolumeJob.ACTIVATE:
         entry.replaced_copy_id = replaced_copy_id(operation, volume)
+    elif action == pb.VolumeJob.POINT:
+        entry.source_copy_id, entry.limit_bytes, entry.new_name = volume.backup_id, volume.limit_bytes, volume.new_name
     elif reads_own_copy or operation.copy_node_id:
         entry.source_copy_id = volume.backup_id
 

@@ -128,12 +128,16 @@ def _failed_record(
     if operation.phase is OperationPhase.ACTIVATING and not is_restore_as_new(snapshot, operation):
         return _undo_commit(snapshot, operation, volume, record, now=now)
 
-    may_have_new_copy = operation.kind is OperationKind.RESTORE or operation.phase is OperationPhase.COPYING
+    may_have_new_copy = (
+        operation.point is not None
+        or operation.kind is OperationKind.RESTORE
+        or operation.phase is OperationPhase.COPYING
+    )
     if not may_have_new_copy:
         return record
-    node_id = operation.destination_node_id
+    node_id = operation.destination_node_id or operation.source_node_id
     partial = new_copy(snapshot, volume.new_copy_id, node_id, CopyState.DISCARDING, "incomplete", now=now)
-    return with_copies(record, partial)
+    return with_copies(record, replace(partial, point=operation.point))
 
 
 def _undo_commit(

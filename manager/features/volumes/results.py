@@ -30,6 +30,7 @@ from pyswarm.manager.features.volumes.phases import (
     location_changes,
     records_of,
 )
+from pyswarm.manager.features.volumes.point_results import after_point, with_expiring_conversion
 from pyswarm.manager.features.volumes.sets import relocated
 from pyswarm.manager.features.volumes.transitions import RETRY_SECONDS_MAX, destination_conflict
 from pyswarm.manager.store.changes import Create, Delete, Plan, Update
@@ -54,6 +55,7 @@ _OLDEST_BACKUPS_KEPT: Final = 100
 
 TEXT_LENGTH_MAX: Final = 2000
 _ID_LENGTH_MAX: Final = 64
+_OMISSION_LENGTH_MAX: Final = 300
 
 _ACTIONS_WITHOUT_RESULTS: Final = (pb.VolumeJob.SEAL, pb.VolumeJob.PRECOPY, pb.VolumeJob.COMPARE)
 
@@ -80,6 +82,8 @@ def apply_result(snapshot: Snapshot, node_id: str, result: pb.VolumeJobResult, *
         return _after_error(snapshot, job, node_id, error=error, remedy=result.remedy[:TEXT_LENGTH_MAX], now=now)
     if job.action == pb.VolumeJob.SERVE:
         return Plan()  # the peer's result decides
+    if result.is_unchanged and job.operation.guards_conversion:
+        return enter(job.operation, OperationPhase.SUCCEEDED, now=now)
     covers_volumes = [vol.name for vol in result.volumes] == [vol.name for vol in job.operation.volumes]
     if not covers_volumes and job.action not in _ACTIONS_WITHOUT_RESULTS:
         error = "its report does not cover the job's volumes"
@@ -161,6 +165,8 @@ def _after_success(snapshot: Snapshot, job: OperationJob, result: pb.VolumeJobRe
     match job.action:
         case pb.VolumeJob.ACTIVATE:
             return _after_activation(snapshot, operation, results, now)
+        case pb.VolumeJob.POINT:
+            return after_point(snapshot, operation, now=now)
         case pb.VolumeJob.SNAPSHOT:
             return after_snapshot(snapshot, operation, now=now)
         case pb.VolumeJob.RECEIVE | pb.VolumeJob.CREATE if operation.kind is not OperationKind.RESTORE:
@@ -179,6 +185,7 @@ def _with_results(operation: VolumeOperation, results: _VolumeResults, pause_sec
             volume,
             size_bytes=results[volume.name].size_bytes or volume.size_bytes,
             backup_id=results[volume.name].backup_id[:_ID_LENGTH_MAX] or volume.backup_id,
+            omission=results[volume.name].omission[:_OMISSION_LENGTH_MAX] if operation.takes_point else "",
         )
         for volume in operation.volumes
     )
@@ -193,6 +200,8 @@ def _after_fetch(snapshot: Snapshot, operation: VolumeOperation, records: Sequen
         if mismatch := backup_mismatch(records, backup_ids):
             return fail(snapshot, operation, *mismatch, now=now, changed=records)
 
+    if operation.point is not None:  # manager/features/restore_points lets it go on
+        return enter(replace(operation, is_ready=True), OperationPhase.FETCHING, records, now=now)
     if is_restore_as_new(snapshot, operation):
         return enter(operation, OperationPhase.ACTIVATING, records, now=now)  # it replaces nothing, so no task stops
     return enter(operation, OperationPhase.STOPPING, records, now=now)
@@ -283,6 +292,8 @@ def _after_activation(snapshot: Snapshot, operation: VolumeOperation, results: _
         elif result.has_replaced:
             copy = new_copy(snapshot, replaced_copy_id(operation, volume), node_id, CopyState.RETAINED, reason, now=now)
             record = with_copies(record, replace(copy, size_bytes=result.replaced_size_bytes))
+        if operation.guards_conversion:
+            record = with_expiring_conversion(operation, volume, record)
         # If an earlier move left the volume sealed, that applied only to the data that has now been replaced.
         records.append(replace(record, sealed_by="", unseal_retry=JobRetry()))
     return enter(operation, OperationPhase.SUCCEEDED, records, now=now)

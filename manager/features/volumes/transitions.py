@@ -76,6 +76,8 @@ def advance(snapshot: Snapshot, operation_id: str, *, leading_since: float, now:
     for node_id in _required_nodes(operation):
         deadline = _node_deadline(snapshot, node_id, leading_since, now)
         is_down_too_long = deadline is not None and deadline <= now
+        if is_down_too_long and _outwaits_node(snapshot, operation):
+            return Plan()
         if is_down_too_long or not can_run_jobs(snapshot, node_id):
             return fail(snapshot, operation, *_node_problem(snapshot, node_id), now=now)
         waiting += Plan(recheck_at=deadline)
@@ -128,7 +130,10 @@ def plan_takeover(snapshot: Snapshot, node_id: str, decide: Callable[[Snapshot],
 
     failures = Plan()
     for operation in snapshot.found_by(VolumeOperation, "node", node_id):
-        if operation.kind in _READ_ONLY_KINDS and operation.source_node_id == node_id:
+        can_give_way = operation.kind in _READ_ONLY_KINDS or (
+            operation.point is not None and operation.phase is OperationPhase.FETCHING
+        )
+        if can_give_way and operation.source_node_id == node_id:
             failures += fail(snapshot, operation, *_node_problem(snapshot, node_id), now=now)
     if not failures.changes:
         return decide(snapshot)
@@ -238,6 +243,19 @@ def _required_nodes(operation: VolumeOperation) -> Iterator[str]:
         yield operation.destination_node_id
     if operation.copy_node_id and operation.phase is OperationPhase.FETCHING:
         yield operation.copy_node_id
+
+
+def _outwaits_node(snapshot: Snapshot, operation: VolumeOperation) -> bool:
+    """The old version must not start on converted data when the node is back. Only a standby is a way around it."""
+    records = [record for _, record in records_of(snapshot, operation)]
+    has_standby = any(record.cluster is not None and record.cluster.standby_node_id for record in records)
+    has_copy = operation.is_ready or operation.kind is OperationKind.RESTORE
+    return (
+        operation.guards_conversion
+        and has_copy
+        and not has_standby
+        and can_run_jobs(snapshot, operation.source_node_id)
+    )
 
 
 def _node_deadline(snapshot: Snapshot, node_id: str, leading_since: float, now: float) -> float | None:

@@ -32,6 +32,7 @@ from pyswarm.proto.model.objects import (
     Task,
 )
 from pyswarm.proto.model.reboots import Reboots
+from pyswarm.proto.model.releases import PointVolume, RestorePoint
 from pyswarm.proto.model.routes import HostCertificate, Proxy, ResponseHeader, RouteOptions
 from pyswarm.proto.model.spec import (
     ContainerSpec,
@@ -75,7 +76,12 @@ RECORDS: dict[str, type[Struct]] = {
     if inspect.isclass(cls)
     and issubclass(cls, Struct)
     and cls not in (strict.Struct, User, *ONLY_STORED, *IN_OTHER_FILES)
-} | {"RouteOptions": RouteOptions, "ResponseHeader": ResponseHeader}
+} | {
+    "RouteOptions": RouteOptions,
+    "ResponseHeader": ResponseHeader,
+    "RestorePoint": RestorePoint,
+    "PointVolume": PointVolume,
+}
 """A record that never leaves the store has no message. A `User`'s is in users.proto."""
 ENUMS = {name: cls for name, cls in vars(states).items() if inspect.isclass(cls) and cls.__module__ == states.__name__}
 

@@ -20,6 +20,7 @@ from pyswarm.manager.store.kinds import YES
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Revision, Task
 from pyswarm.proto.model.reasons import ReasonCode, StateReason
+from pyswarm.proto.model.spec import container_images_of
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.model.volumes import CopyState, ManagedVolume, OperationKind, VolumeOperation
 
@@ -86,7 +87,18 @@ def start_holds(
         if not any(map(locations.of, single_node)):
             # The task would create its volumes on the node that the rest of its group is leaving.
             volumes |= dict.fromkeys(groups_of(locations).of(single_node[0]).data(), False)
-    return [hold for volume in volumes for hold in _holds_on(snapshot, volume)]
+    holds = [hold for volume in volumes for hold in _holds_on(snapshot, volume)]
+    return [*holds, *_conversion_holds(snapshot, revision, slot)]
+
+
+def _conversion_holds(snapshot: Snapshot, revision: Revision, slot: int) -> Iterator[VolumeHold]:
+    """An old version does not start on what its successor may have converted, until the leader has decided on that."""
+    names = [*local_volumes(revision.task_template, revision.service_name, slot)]
+    for name in (*names, *cluster_mounts(revision.task_template, revision.service_name, slot)):
+        for operation in snapshot.found_by(VolumeOperation, "volume", name):
+            is_guard = operation.takes_point and operation.is_ready and operation.label == revision.service_name
+            if is_guard and container_images_of(revision.task_template) == operation.former_images:
+                yield VolumeHold(name, _nodes_of(operation), "may have been converted by a newer version")
 
 
 def converted_volume_wait(snapshot: Snapshot, revision: Revision, slot: int) -> str:

@@ -60,7 +60,7 @@ def _is_needed(snapshot: Snapshot, volume: ManagedVolume) -> bool:
     alert.
     """
     has_chosen_backups = bool(volume.backups) and not volume.policy.is_default
-    if volume.policy.target or has_chosen_backups or any(not copy.expires_at for copy in volume.copies):
+    if volume.policy.target or has_chosen_backups or any(not (copy.expires_at or copy.point) for copy in volume.copies):
         return True
     is_unrecorded = snapshot.find(ManagedVolume, volume.id) is None  # only services' volumes get such a record
     services = () if is_unrecorded else services_using(snapshot, [volume.name], volume.node_id)

@@ -160,7 +160,7 @@ def take_snapshot(snapshot: Snapshot, volume: ManagedVolume, *, label: str, now:
     lookup.check_available(snapshot, volumes)
     for member in volumes:
         snapshots, command = cluster_of(member).snapshots, f"`pyswarm volume discard {member.name} ID`"
-        if sum(not snap.is_scheduled for snap in snapshots) >= SNAPSHOTS_MAX:
+        if sum(not (snap.is_scheduled or snap.point) for snap in snapshots) >= SNAPSHOTS_MAX:
             raise FailedPrecondition(
                 f"volume {member.name} has {SNAPSHOTS_MAX} snapshots that are not scheduled, which is the limit",
                 remedy=f"Delete one with {command}.",

@@ -36,6 +36,7 @@ from pyswarm.manager.core.volumes.cluster_state import (
     with_cluster,
 )
 from pyswarm.manager.core.volumes.cluster_users import ClusterUsers, is_created, named_mounts, slot_numbers
+from pyswarm.manager.core.volumes.copies import without_points
 from pyswarm.manager.core.volumes.data_sources import recovery_remedy
 from pyswarm.manager.core.volumes.locations import VolumeLocations, name_list
 from pyswarm.manager.core.volumes.records import record_for
@@ -144,7 +145,8 @@ class _Deployment:
         """The record of a `local` volume is taken over, so that its backups continue in the same repository."""
         check_volume_name(name)
         for local in self._before.found_by(ManagedVolume, "volume", name):
-            if local.copies or local.sealed_by or self._before.ids_by(VolumeOperation, "volume", name):
+            has_copies = any(copy.point is None for copy in local.copies)
+            if has_copies or local.sealed_by or self._before.ids_by(VolumeOperation, "volume", name):
                 raise FailedPrecondition(
                     f"volume {name} cannot be converted while it has saved copies or an operation in progress",
                     remedy=f"See `pyswarm volume history {name}`. Delete copies with `pyswarm volume discard`.",
@@ -152,7 +154,9 @@ class _Deployment:
             policy = local.policy
             target = OFF if policy.is_off else "" if policy.is_default else policy.target
             options = {"backup": target, "backup-schedule": policy.schedule, "backup-keep": policy.keep}
-            return replace(local, cluster=ClusterVolume({key: value for key, value in options.items() if value}))
+            return replace(
+                without_points(local), cluster=ClusterVolume({key: value for key, value in options.items() if value})
+            )
         # Include the store's version, so that a recreated volume does not reuse the old one's backup repository.
         digest = hashlib.sha256(f"{name} {service.id} {self._before.version}".encode()).digest()
         return ManagedVolume(encode_base36(int.from_bytes(digest[:16]), ID_LENGTH), name=name, cluster=ClusterVolume())

@@ -120,7 +120,8 @@ def forget_volume(snapshot: Snapshot, name: str, node_id: str) -> Plan:
 
 def remaining_data(snapshot: Snapshot, name: str, node_id: str) -> str:
     """Describe what the removal of a volume leaves behind for good, or return ""."""
-    copies = [copy for record in _records_on(snapshot, name, node_id) for copy in record.copies if not copy.expires_at]
+    copies = [copy for record in _records_on(snapshot, name, node_id) for copy in record.copies]
+    copies = [copy for copy in copies if not copy.expires_at and copy.point is None]
     notes = (
         []
         if snapshot.node(node_id)

@@ -1,0 +1,101 @@
+"""Draft the rollback that also returns a stack's volumes to a restore point (pure).
+
+Its stage waits until manager/features/restore_points has stopped the services and restored the volumes.
+"""
+
+from msgspec.structs import replace
+
+from pyswarm.common.specs.storage.image_mounts import without_seeds
+from pyswarm.manager.core.releases.history import releases_of, require_release, require_stack
+from pyswarm.manager.core.releases.restore_points import is_shared, one_time_steps
+from pyswarm.manager.core.releases.rollback import draft_rollback
+from pyswarm.manager.core.releases.submission import Draft, check_stores_releases
+from pyswarm.manager.core.releases.transitions import Context
+from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.core.volumes.copies import find_point
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.errors import FailedPrecondition, NotFound, OutOfSequence
+from pyswarm.proto.model.releases import DataStep, DataWork, RestorePoint, Stack
+
+
+def draft_data_rollback(context: Context, name: str, number: int = 0, *, point_id: str = "") -> Draft:
+    """Return to a release and its data, by default to the point `point_id` or else the newest one."""
+    snapshot = context.snapshot
+    stack = require_stack(snapshot, name)
+    check_stores_releases(snapshot, name)
+    point = _named_point(stack, point_id) if point_id and not number else _point_of(snapshot, stack, number)
+    if point_id not in ("", point.id):
+        raise OutOfSequence(f"another command has deployed stack {name} in the meantime")
+    _check_restorable(snapshot, name, point)
+
+    number = number or point.release
+    data = DataWork(DataStep.FETCH.value, restored=point)
+    draft = draft_rollback(context, name, number, data=data, forgotten_steps=_later_steps(snapshot, name, number))
+    return replace(draft, action=f"rollback to {number} with data")
+
+
+def _named_point(stack: Stack, point_id: str) -> RestorePoint:
+    for status in stack.history:
+        if status.point is not None and status.point.id == point_id and status.point.taken_at:
+            return status.point
+    raise NotFound(
+        f"the history of stack {stack.id} no longer has the release of restore point {point_id}",
+        remedy="Restore its volumes one by one: `pyswarm volume history NAME` lists their copies.",
+    )
+
+
+def _point_of(snapshot: Snapshot, stack: Stack, number: int) -> RestorePoint:
+    """A release's data is in the last point that was taken while it ran, or else in the first one after it."""
+    later = [status for status in stack.history if status.number > number]
+    points = [status.point for status in later if status.point and status.stage]
+    if not number:
+        points = [point for point in points if stack.status_of(point.release)][-1:]
+    elif own := [point for point in points if point.release == number]:
+        points = own[-1:]
+    elif require_release(snapshot, stack.id, number) and later and later[0].number != number + 1:
+        points = []  # a release that the history has dropped may have changed the data
+
+    if not points:
+        raise FailedPrecondition(
+            f"stack {stack.id} has no restore point" + (f" with the data of release {number}" if number else ""),
+            remedy="One is taken before a release changes a one-time step, or the image of a service with data. "
+            f"`pyswarm stack rollback {stack.id}` returns without the data.",
+        )
+    return points[0]
+
+
+def _check_restorable(snapshot: Snapshot, stack: str, point: RestorePoint) -> None:
+    """Volumes may belong together, so it is all that the point has covered, or none."""
+    otherwise = f"`pyswarm data ls {stack}` lists the copies and backups of single volumes."
+    if not point.covered:
+        volume = point.volumes[0]
+        raise FailedPrecondition(
+            f"the restore point of release {point.release} covers no volume ({volume.name}: {volume.omission})",
+            remedy=otherwise,
+        )
+
+    for volume in point.covered:
+        record, node_id = find_point(snapshot, volume.name, volume.copy_id)
+        if record is None:
+            raise FailedPrecondition(
+                f"the restore point of volume {volume.name} has expired, or was discarded", remedy=otherwise
+            )
+        if is_lost(snapshot.node(node_id)) or is_lost(snapshot.node(record.node_id)):
+            raise FailedPrecondition(
+                f"volume {volume.name} or its restore point is on a node that is down",
+                remedy="Try again when `pyswarm node ls` shows the node as ready.",
+            )
+        if is_shared(snapshot, stack, volume.name):
+            raise FailedPrecondition(
+                f"volume {volume.name} now also belongs to a service outside the stack", remedy=otherwise
+            )
+
+
+def _later_steps(snapshot: Snapshot, stack: str, number: int) -> frozenset[str]:
+    """Return the steps whose later versions have run. The data loses their work, so a deploy must run them again."""
+    specs = require_release(snapshot, stack, number).services
+    templates = {spec.name: without_seeds(spec.task_template) for spec in specs if spec.name in one_time_steps(specs)}
+    later = (spec for release in releases_of(snapshot, stack) if release.number > number for spec in release.services)
+    return frozenset(
+        s.name for s in later if s.name in templates and without_seeds(s.task_template) != templates[s.name]
+    )

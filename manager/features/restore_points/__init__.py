@@ -1,0 +1,1 @@
+"""Restore points: take them for releases, return volumes to them, and let them expire."""

@@ -1,0 +1,284 @@
+"""A release takes a restore point, a rollback returns to it, and a failed conversion is undone by itself."""
+
+import pytest
+from lib.worlds.point_world import PointWorld
+from lib.worlds.release_world import project, with_container
+from msgspec.structs import replace
+
+from pyswarm.common.rules.node_support.agent_features import VOLUME_JOBS
+from pyswarm.common.rules.releases import data_advice
+from pyswarm.common.specs.storage.restore_points import POINT_LABEL
+from pyswarm.manager.core.releases.operator_requests import abort_release
+from pyswarm.manager.features.restore_points.new_volumes import start_copies
+from pyswarm.manager.features.volumes.local.stack_volumes import forget_volume, remaining_data
+from pyswarm.manager.features.volumes.sets import nodes_with_volume
+from pyswarm.manager.features.volumes.transitions import unfinished_operations
+from pyswarm.manager.store.changes import Update
+from pyswarm.proto.errors import AlreadyExists, FailedPrecondition
+from pyswarm.proto.model.conditions import DISK_LOW, NodeCondition
+from pyswarm.proto.model.spec import Mount
+from pyswarm.proto.model.states import FailureAction, MountType
+from pyswarm.proto.model.volumes import ManagedVolume
+from pyswarm.proto.v1.volume_jobs_pb2 import VolumeJob
+
+pytestmark = pytest.mark.long
+
+DATA = "shop_data"
+
+
+def shop(*, labels=None, action=FailureAction.ROLLBACK, **versions):
+    database, *others = project(**versions)
+    database = with_container(database, mounts=(Mount(MountType.VOLUME, DATA, "/data"),))
+    update_config = replace(database.update_config, failure_action=action)
+    return [replace(database, labels={**database.labels, **(labels or {})}, update_config=update_config), *others]
+
+
+@pytest.fixture
+def world():
+    world = PointWorld()
+    world.broken = {"db:bad", "web:bad", "migrate:bad"}
+    assert world.up(shop(db=1, migrate=1, web=1)).point is None
+    world.write(DATA, "row")
+    return world
+
+
+def home(world):
+    return next(iter(nodes_with_volume(world.snapshot, DATA)))
+
+
+def migrate(world, version=2, web=None):
+    status = world.up(shop(db=1, migrate=version, web=web or version))
+    world.write(DATA, f"migrated to {version}")
+    return status
+
+
+def roll_back(world, to=0):
+    world.submit_data_rollback(to)
+    return world.finish()
+
+
+def running_images(world):
+    return sorted(world._image(task) for s in world.snapshot.services() for task in world.running(s.spec.name))
+
+
+@pytest.mark.parametrize(("versions", "has_point"), [((2, 1, 1), True), ((1, 2, 1), True), ((1, 1, 2), False)])
+def test_only_a_new_image_on_data_or_a_changed_step_takes_a_point(world, versions, has_point):
+    status = world.up(shop(**dict(zip(("db", "migrate", "web"), versions, strict=True))))
+    world.lead_for(3)
+    assert (status.phase, status.point is not None) == ("succeeded", has_point)
+    assert list(world.copies.values()) == [("db:1", "row")] * has_point
+
+
+def test_a_rollback_with_data_sets_the_later_writes_aside(world):
+    migrate(world)
+    status = roll_back(world)
+    assert (status.phase, status.action) == ("succeeded", "rollback to 1 with data")
+    assert world.data[DATA] == ("db:1", "row", "db:1")
+    assert running_images(world) == ["db:1", "web:1"]
+
+    world.clock.advance(365 * 86400)
+    world.lead_for(3)
+    ((copy_id, writes),) = world.copies.items()
+    assert (writes, copy_id in status.data_notes[0]) == (("db:1", "row", "migrated to 2"), True)
+
+
+def test_a_migration_that_was_taken_back_runs_again_with_the_next_deploy(world):
+    migrate(world)
+    roll_back(world)
+    assert world.snapshot.service_by_name("shop_migrate") is None
+    assert "shop_migrate" in migrate(world).completed_services
+
+
+def test_the_data_of_a_failed_migration_comes_back_although_its_release_was_undone(world):
+    status = migrate(world, "bad", web=2)
+    assert (status.phase, "rollback --with-data shop" in data_advice("shop", status)) == ("undone", True)
+    assert roll_back(world).phase == "succeeded"
+    assert (world.data[DATA], running_images(world)) == (("db:1", "row", "db:1"), ["db:1", "web:1"])
+
+
+def test_an_earlier_release_gets_its_own_data_or_none(world):
+    migrate(world, 2)
+    migrate(world, 3)
+    roll_back(world, to=1)
+    assert world.data[DATA] == ("db:1", "row", "db:1")
+
+    world.clock.advance(8 * 86400)
+    world.lead_for(3)
+    with pytest.raises(FailedPrecondition, match="has expired"):
+        world.submit_data_rollback(2)
+
+
+def test_the_old_version_never_starts_on_what_a_failed_conversion_has_left(world):
+    status = world.up(shop(db="bad", migrate=1, web=1))
+    assert (status.phase, "was restored" in data_advice("shop", status)) == ("undone", True)
+    assert world.data[DATA] == ("db:1", "row", "db:1")
+    assert all(writes[-1] == "db:bad" for writes in world.copies.values() if "db:bad" in writes)
+
+    world.clock.advance(8 * 86400)
+    world.lead_for(3)
+    assert (world.copies, [v for v in world.snapshot.all(ManagedVolume) if v.copies]) == ({}, [])
+
+
+def test_a_conversion_is_also_undone_if_the_service_rolls_back_by_itself(world):
+    world.up(shop(db="bad", migrate=1, web=1), policy="")
+    world.run_for(60)
+    assert (world.data[DATA], "db:1" in running_images(world)) == (("db:1", "row", "db:1"), True)
+
+
+def test_a_write_between_the_point_and_the_stop_of_the_old_version_survives_the_undo(world):
+    world.pull_seconds["db:bad"] = 20
+    world.submit(shop(db="bad", migrate=1, web=1))
+    world.lead_for(10)
+    world.write(DATA, "late row")
+    world.finish()
+    assert world.data[DATA] == ("db:1", "row", "late row", "db:1")
+
+
+@pytest.mark.parametrize("cause", ["it has served", "it never listened"])
+def test_data_that_a_client_may_have_written_is_not_restored_unasked(world, cause):
+    if cause == "it never listened":
+        world.workers = {"db:0", "db:2"}
+        world.up(shop(db=0, migrate=1, web=1))
+    world.crash_after["db:2"] = 2
+    status = world.up(shop(db=2, migrate=1, web=1))
+    assert (status.phase, "db:2" in world.data[DATA]) == ("undone", True)
+    assert "rollback --with-data shop" in data_advice("shop", status)
+
+
+def test_a_missing_image_leaves_the_old_version_running_and_no_operation_behind(world):
+    world.missing = {"db:2"}
+    (task,) = world.running("shop_db")
+    assert world.up(shop(db=2, migrate=1, web=1)).phase == "undone"
+    world.lead_for(1)
+    assert ([each.id for each in world.running("shop_db")], unfinished_operations(world.snapshot)) == ([task.id], ())
+
+
+@pytest.mark.parametrize(
+    ("obstacle", "omission"),
+    [
+        (lambda world: world.describe(home(world), features=(VOLUME_JOBS,)), "has yet to be upgraded"),
+        (lambda world: world.describe(home(world), runtime="docker"), "uses Docker Engine"),
+        (lambda world: world.failing.add(VolumeJob.POINT), "no space left"),
+        (lambda world: world.hung.add(VolumeJob.POINT), "had not copied it after 20 s"),
+    ],
+)
+def test_a_node_that_cannot_take_a_point_does_not_fail_the_release(world, obstacle, omission):
+    obstacle(world)
+    status = world.up(shop(db=1, migrate=2, web=2), timeout_seconds=60.0)
+    world.lead_for(3)
+    assert (status.phase, omission in status.point.volumes[0].omission) == ("succeeded", True)
+    assert (world.copies, unfinished_operations(world.snapshot)) == ({}, ())
+    with pytest.raises(FailedPrecondition, match="covers no volume"):
+        world.submit_data_rollback()
+
+
+@pytest.mark.parametrize(("value", "limit_bytes", "copies"), [("off", 0, 0), ("50g", 50 << 30, 1)])
+def test_a_label_counts_for_the_release_that_brings_it(world, value, limit_bytes, copies):
+    (volume,) = world.up(shop(db=1, migrate=2, web=2, labels={POINT_LABEL: value})).point.volumes
+    assert (volume.limit_bytes, len(world.copies)) == (limit_bytes, copies)
+
+
+def test_a_restore_that_fails_to_fetch_stops_and_changes_nothing(world):
+    migrate(world)
+    tasks = world.running("shop_db"), world.running("shop_web")
+    world.failing.add(VolumeJob.FETCH)
+    status = roll_back(world)
+    assert (status.phase, status.failure.remedy, world.stack.current) == ("undone", "No volume was changed.", 2)
+    assert (world.running("shop_db"), world.running("shop_web")) == tasks
+
+
+def test_nothing_interrupts_a_rollback_while_its_services_are_stopped(world):
+    migrate(world)
+    world.hung.add(VolumeJob.ACTIVATE)
+    world.submit_data_rollback()
+    world.lead_for(5)
+    with pytest.raises(FailedPrecondition, match="restoring its data"):
+        world.submit(shop(db=1, migrate=3, web=3))
+    with pytest.raises(FailedPrecondition, match="has begun to restore"):
+        abort_release(world.snapshot, "shop", 0, user="alice")
+    assert running_images(world) == []
+
+    world.hung.clear()
+    world.finish()
+    assert running_images(world) == ["db:1", "web:1"]
+
+
+def test_points_are_limited_in_number_and_give_way_to_a_filling_disk(world):
+    for version in range(2, 8):
+        migrate(world, version)
+    world.lead_for(3)
+    assert [writes[-1] for writes in world.copies.values()] == ["row", *(f"migrated to {n}" for n in (4, 5, 6))]
+
+    node = world.snapshot.node(home(world))
+    world.apply([Update(replace(node, status=replace(node.status, conditions=(NodeCondition(DISK_LOW),))))])
+    world.lead_for(3)
+    assert world.copies == {}
+
+
+def test_the_points_of_a_removed_volume_go_with_it(world):
+    migrate(world)
+    node_id = home(world)
+    assert remaining_data(world.snapshot, DATA, node_id) == ""
+    world.apply(forget_volume(world.snapshot, DATA, node_id).changes)
+    world.lead_for(3)
+    assert (world.copies, world.snapshot.count("volume")) == ({}, 0)
+
+
+def test_a_new_volume_is_on_record_from_the_start_of_its_copy(world):
+    request = {"now": world.clock.now(), "new_id": world.new_id}
+    changes, _ = start_copies(world.snapshot, {DATA: "try_data", "unused": "try_unused"}, {}, **request)
+    world.apply(changes)
+    assert list(nodes_with_volume(world.snapshot, "try_data")) == [home(world)]
+    with pytest.raises(AlreadyExists):
+        start_copies(world.snapshot, {DATA: "try_data"}, {}, **request)
+
+
+def interrupt(world, at_round, victim, down_seconds):
+    """Kill the leader, or cut the power of the volume's node for a while, after so many rounds."""
+    node_id, rounds, boot_at = home(world), iter(range(1_000_000)), []
+
+    def strike(_):
+        if next(rounds) == at_round:
+            world.elect()
+            if victim == "node":
+                world.kill(node_id)
+                boot_at.append(world.clock.now() + down_seconds)
+        if boot_at and world.clock.now() >= boot_at[0]:
+            boot_at.clear()
+            world.boot(node_id)
+
+    world.after_round.append(strike)
+
+
+FAULTS = [("leader", 0), ("node", 5), pytest.param("node", 45, marks=pytest.mark.thorough)]
+
+
+@pytest.mark.parametrize(("victim", "down_seconds"), FAULTS)
+@pytest.mark.parametrize("at_round", range(14))
+def test_a_rollback_with_data_is_whole_or_absent_whatever_dies(world, at_round, victim, down_seconds):
+    migrate(world)
+    before = world.data[DATA]
+    interrupt(world, at_round, victim, down_seconds)
+    status = roll_back(world)
+    world.lead_for(90)
+
+    rows = [write for write in world.data[DATA] if write != "db:1"]
+    if status.stage:
+        assert (rows, running_images(world)) == (["row"], ["db:1", "web:1"])
+        assert any(writes[: len(before)] == before for writes in world.copies.values())
+    else:
+        assert (rows, running_images(world)) == (["row", "migrated to 2"], ["db:1", "web:2"])
+    assert unfinished_operations(world.snapshot) == ()
+
+
+@pytest.mark.parametrize(("victim", "down_seconds"), FAULTS)
+@pytest.mark.parametrize("at_round", range(22))
+def test_a_failed_conversion_loses_no_row_whatever_dies(world, at_round, victim, down_seconds):
+    interrupt(world, at_round, victim, down_seconds)
+    status = world.up(shop(db="bad", migrate=1, web=1))
+    world.lead_for(90)
+
+    assert ("row" in world.data[DATA], unfinished_operations(world.snapshot)) == (True, ())
+    assert running_images(world) == ["db:1", "web:1"]
+    was_guarded = victim == "leader" or any("db:bad" in writes for writes in world.copies.values())
+    assert not was_guarded or "db:bad" not in world.data[DATA], status
