@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 from lib.fakes.supervisor import FakeSupervisor, serving_supervisor
 
-from pyswarm.cli.commands.membership import backup
 from pyswarm.cli.flags.env_file import parse_env_file
 from pyswarm.cli.input_files import decode_token
+from pyswarm.cli.library import cluster_backup
 from pyswarm.common.backup.backup_file import new_key
 from pyswarm.common.pki.unlock_key import format_unlock_key
 
@@ -32,7 +32,7 @@ def test_an_unlock_key_unlocks(pyswarm: Any, encoding: str) -> None:
 def test_the_key_of_a_backup_is_read(tmp_path: Path, encoding: str) -> None:
     key = new_key()
     (tmp_path / "key").write_bytes(f"{key}\r\n".encode(encoding))
-    assert backup._read_key(tmp_path / "key") == key
+    assert cluster_backup.read_key(tmp_path / "key") == key
 
 
 def test_only_the_end_of_a_line_ends_a_value() -> None:

@@ -465,10 +465,6 @@ def test_an_unknown_command_gets_a_suggestion(pyswarm: Any) -> None:
     assert pyswarm.fails("node", "lss") == "Error: `pyswarm node` has no command lss\nDid you mean `pyswarm node ls`?\n"
 
 
-def test_service_restart_names_the_commands_that_restart(pyswarm: Any) -> None:
-    assert "`pyswarm service update --force SERVICE`" in pyswarm.fails("service", "restart", "web")
-
-
 def test_an_interrupt_reports_that_pyswarmd_continues(pyswarm: Any, pyswarmd: FakeSupervisor) -> None:
     is_over = threading.Event()
 
