@@ -26,7 +26,7 @@ from pyswarm.agent_runtime.kernel import capabilities, mounts
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
-PAGE = Path(__file__).parents[3] / "docs/reference/builds-and-images.md"
+PAGE = Path(__file__).parents[3] / "docs/contributing/image-formats.md"
 HOST = HostInfo(frozenset(capabilities.NAMES), 20000, "pyswarm", cgroup_v2=False)
 Member = tuple[tarfile.TarInfo, bytes]
 
