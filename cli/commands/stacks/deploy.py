@@ -69,7 +69,7 @@ def deploy(
     )
 
 
-@click.command(cls=Command, help="Print the final Compose file: merged, interpolated or translated.")
+@click.command(cls=Command, help="Print the final Compose file, merged or translated.")
 @input_options
 @click.option(
     "--skip-interpolation", is_flag=True, help="Skip interpolation and validation, and output only the merged file"

@@ -33,7 +33,7 @@ SERVICE_FILTERS = ("id", "name", "label", "mode")
 _DEPLOY = Lazy(".stacks.deploy:deploy", "Deploy or update a stack from Compose or Kubernetes files.")
 _REMOVE = Lazy(".stacks.remove:remove", "Remove one or more stacks.")
 _LAZY = {
-    "config": Lazy(".stacks.deploy:config", "Print the final Compose file: merged, interpolated or translated."),
+    "config": Lazy(".stacks.deploy:config", "Print the final Compose file, merged or translated."),
     "deploy": _DEPLOY,
     "plan": Lazy(".stacks.plan:plan", "Show what a deploy would do, and change nothing."),
     "history": Lazy(".stacks.releases:history", "List a stack's releases."),
