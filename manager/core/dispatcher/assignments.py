@@ -225,7 +225,7 @@ def _logins_of(snapshot: Snapshot, node_id: str, tasks: Iterable[AssignedTask]) 
     services_by_image: dict[str, list[Service]] = {}
     for revision in revisions.values():
         service = snapshot.service(revision.service_id)
-        if service is not None and (has_cluster_logins or service.logins):
+        if service is not None and (has_cluster_logins or service.logins or revision.task_template.one_off is not None):
             for image in images_of(revision.task_template):
                 services_by_image.setdefault(image, []).append(service)
     for image, service in arriving_images(snapshot, node_id):

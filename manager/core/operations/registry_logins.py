@@ -26,10 +26,19 @@ CLUSTER_LOGINS_MAX: Final = 50
 
 def logins_for(snapshot: Snapshot, image: str, services: Iterable[Service]) -> tuple[Login, ...]:
     """Return the logins to try for an image of these services, in order: theirs, then the cluster's."""
-    owners = [service.logins for service in services]
+    owners = [each.logins for service in services for each in (service, *_origin_of(snapshot, service, image))]
     if (cluster := snapshot.cluster) is not None:
         owners.append(cluster.logins)
     return tuple(dict.fromkeys([stored.login for logins in owners for stored in _select(logins, image)]))
+
+
+def _origin_of(snapshot: Snapshot, job: Service, image: str) -> tuple[Service, ...]:
+    """Return the service from which a one-off job was made, if that is in its stack and runs the image too."""
+    one_off = job.spec.task_template.one_off
+    origin = None if one_off is None else snapshot.service_by_name(one_off.service)
+    if origin is None or origin.stack != job.stack or image not in images_of(origin.spec.task_template):
+        return ()
+    return (origin,)
 
 
 def _select(logins: tuple[StoredLogin, ...], image: str) -> list[StoredLogin]:

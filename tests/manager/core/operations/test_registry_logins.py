@@ -22,7 +22,8 @@ from pyswarm.manager.store.snapshot_codec import decode_state_chunks, encode_sta
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import InvalidArgument, ResourceExhausted
 from pyswarm.proto.model.logins import Login, StoredLogin
-from pyswarm.proto.model.objects import Service
+from pyswarm.proto.model.objects import STACK_LABEL, Service
+from pyswarm.proto.model.spec import OneOff
 from pyswarm.proto.v1 import runtime_pb2, types_pb2
 
 OLD, NEW, SHARED = (password_login("me", password) for password in ("old", "new", "shared"))
@@ -120,3 +121,14 @@ def test_an_invalid_login_is_refused_without_quoting_it(registry: str, password:
     with pytest.raises(InvalidArgument, match=cause) as raised:
         logins_in({registry: runtime_pb2.RegistryLogin(password=password)})
     assert "hunter2" not in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    ("image", "stack", "logins"), [("a.test/web:1", "", (OLD,)), ("a.test/other:1", "", ()), ("a.test/web:1", "b", ())]
+)
+def test_a_one_off_job_pulls_its_services_image_with_that_services_login(
+    image: str, stack: str, logins: tuple[Login, ...]
+) -> None:
+    spec = a_service_spec("job", image=image, labels={STACK_LABEL: stack} if stack else {})
+    job = a_service("job", spec=replace(spec, task_template=replace(spec.task_template, one_off=OneOff("web"))))
+    assert logins_for(START, image, [job]) == logins
