@@ -317,7 +317,7 @@ _ALERTS = """# Alerts
 The leader detects these problems for [`pyswarm alerts` and notifications](../guides/monitoring.md), and
 [`pyswarm metrics --rules`](../guides/monitoring.md#set-up-prometheus) prints them for Prometheus. The columns "leader"
 and "Prometheus" say how long a problem must last until its alert fires there. A dash means that it is not detected
-there.
+there. The leader makes `PyswarmTasksFailing` and `PyswarmReplicasMissing` critical if no replica of the service lasts.
 
 | alert | severity | problem | leader | Prometheus | run next |
 |---|---|---|---|---|---|

@@ -7,7 +7,6 @@ from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.cli.view.services.routes import RouteOverview, RouteReport
 from pyswarm.proto.codec.messages import from_message, to_message
-from pyswarm.proto.errors import Problem
 from pyswarm.proto.model.route_traffic import ProxyTaskStatus, RouteTraffic
 from pyswarm.proto.model.routes import CertificateStatus, Maintenance, ProxySpec, Route
 from pyswarm.proto.v1 import routes_pb2 as pb
@@ -32,7 +31,7 @@ class MaintenanceChange(NamedTuple):
 
     routes: tuple[RouteReport, ...]
     was_on: bool
-    warnings: tuple[Problem, ...]
+    open_ports: tuple[str, ...]
 
 
 class RoutesClient:
@@ -82,7 +81,7 @@ class RoutesClient:
 
 
 def _maintenance_change(plan: pb.MaintenancePlan) -> MaintenanceChange:
-    return MaintenanceChange(tuple(map(_report, plan.routes)), plan.was_on, tuple(map(Problem, plan.warnings)))
+    return MaintenanceChange(tuple(map(_report, plan.routes)), plan.was_on, tuple(plan.open_ports))
 
 
 def _proxy_info(info: pb.ProxyInfo) -> ProxyInfo:

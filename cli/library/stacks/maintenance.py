@@ -1,10 +1,14 @@
 """Plan and make the start and the end of a stack's maintenance, in which the proxy answers its routes with a page."""
 
+from typing import Final
+
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.networking.routes import MaintenanceChange, RoutesClient
 from pyswarm.cli.library.plans import Plan
 from pyswarm.cli.library.waits.routes import wait_for_maintenance
 from pyswarm.proto.errors import Problem
+
+_OPEN_PORT_REMEDY: Final = "Only routes show the page. Stop the service if nobody may reach it."
 
 
 class MaintenancePlan(Plan, frozen=True, kw_only=True):
@@ -43,7 +47,7 @@ async def plan_maintenance_on(
     return MaintenancePlan(
         effect=effect,
         details=_urls(change),
-        warnings=change.warnings,
+        warnings=tuple(Problem(text, _OPEN_PORT_REMEDY) for text in change.open_ports),
         stack=stack,
         is_on=True,
         urls=_urls(change),

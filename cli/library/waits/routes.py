@@ -128,7 +128,7 @@ async def wait_for_maintenance(client: ControlClient) -> None:
         grace_seconds=RELOAD_GRACE_SECONDS,
         progress=NO_PROGRESS,
     )
-    notices.warn_each(filter(None, [overview.proxy_problem]))
+    notices.warn_each(overview.proxy_warnings)
     notices.warn_each(task_warnings([task for task in overview.proxy_tasks if task.is_node_down]))
     _check_reloaded(lagging, outcome="The change is saved, and the proxy keeps trying to load it.")
 

@@ -97,10 +97,7 @@ def open_port_warnings(snapshot: Snapshot, stack: str) -> Iterator[str]:
         targets = {route.target_port for route in service.spec.endpoint_spec.routes}
         for port in service.ports:
             if port.target_port in targets and port.published_port:
-                yield (
-                    f"service {service.spec.name} still answers on its published port {port.published_port}\n"
-                    "Only routes show the page. Stop the service if nobody may reach it."
-                )
+                yield f"service {service.spec.name} still answers on its published port {port.published_port}"
 
 
 def maintenance_notice(snapshot: Snapshot, name: str) -> Problem | None:

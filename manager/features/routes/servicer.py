@@ -157,7 +157,7 @@ def _maintenance_plan(before: Snapshot, after: Snapshot, stack: str, rights: Rig
     return pb.MaintenancePlan(
         routes=routes,
         was_on=record is not None and record.maintenance is not None,
-        warnings=open_port_warnings(after, stack) if is_on else (),
+        open_ports=open_port_warnings(after, stack) if is_on else (),
     )
 
 

@@ -77,7 +77,7 @@ async def test_a_dry_run_predicts_the_result_and_changes_nothing() -> None:
 
     predicted = await start(api, dry_run=True)
     assert api.store.view.version == version
-    assert "published port 8080" in predicted.warnings[0]
+    assert "published port 8080" in predicted.open_ports[0]
     assert predicted == await start(api)
 
     predicted = await end(api, dry_run=True)
