@@ -31,6 +31,8 @@ ALLOWED = {
         cli/library/waits/tasks.py common/rules/node_support/agent_features.py
         manager/core/dispatcher/networks/task_names.py manager/api/access/dns_names.py common/rules/tasks/stop_order.py
         manager/core/orchestrator/updates/connection_draining.py manager/core/orchestrator/reconcile.py""",
+    "the command of a one-off job, and the limit of the container whose exit a task reports": """
+        cli/library/stacks/one_off.py common/rules/tasks/failure_remedy.py""",
     "the check of the main program, which a sidecar's does not replace": "common/rules/convergence/watch.py",
     "the program that a group's members share, whatever their sidecars": """
         common/rules/tasks/member_groups.py manager/core/operations/shared_volumes.py""",

@@ -71,7 +71,8 @@ def test_create_reports_why_tasks_keep_failing(pyswarm: Any, cluster: Any) -> No
     assert result.out == "service-web\nweb: 0/1 running\nweb.1: No such image: web:1\n"
     assert result.err == (
         "Error: task web.1 failed 3 times: No such image: web:1\n"
-        "See `pyswarm service ps --no-trunc web` and `pyswarm service logs web`.\n"
+        "It has not started, so it has no output: `pyswarm service ps --no-trunc web` has the whole error. "
+        "If that is about its image, correct the name or tag, push the image, or log in to its registry.\n"
     )
 
 
