@@ -74,7 +74,7 @@ log_time_options = all_of(
         "--since",
         default="",
         metavar="TIME",
-        help="Show logs since a timestamp (2026-01-02T13:23:37Z) or relative time (42m)",
+        help="Show logs since a timestamp (2026-01-02T13:23:37Z) or relative time (42m, 3d)",
     ),
     click.option(
         "--until", default="", metavar="TIME", help="Show logs before a timestamp or relative time, then exit"

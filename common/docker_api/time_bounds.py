@@ -3,21 +3,22 @@
 from datetime import datetime
 
 from pyswarm.common.docker_api.filters import Filters
-from pyswarm.common.values.units import parse_duration
+from pyswarm.common.values.units import parse_long_duration
 from pyswarm.proto.errors import InvalidArgument
 
 
 def parse_time_or_age(text: str, *, now: float) -> float:
-    """Parse a timestamp, a date, or an age such as `24h`. A date without a zone is local, as in Docker."""
+    """Parse a timestamp, a date, or an age such as `24h` or `3d`. A date without a zone is local, as in Docker."""
     try:
-        return float(text) if text.replace(".", "", 1).isdigit() and text.isascii() else now - parse_duration(text)
+        is_timestamp = text.replace(".", "", 1).isdigit() and text.isascii()
+        return float(text) if is_timestamp else now - parse_long_duration(text)
     except InvalidArgument:
         pass  # not an age, so perhaps a date
     try:
         return datetime.fromisoformat(text).timestamp()
     except (ValueError, OverflowError) as error:
         raise InvalidArgument(
-            f'"{text}" is neither a timestamp nor a duration', remedy="Write 2026-01-02T13:23:37Z or 42m."
+            f'"{text}" is neither a timestamp nor a duration', remedy="Write 2026-01-02T13:23:37Z, 42m or 3d."
         ) from error
 
 
