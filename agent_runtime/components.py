@@ -19,6 +19,7 @@ from pyswarm.agent_runtime.container.file_settlement import FileSettlement
 from pyswarm.agent_runtime.container.inventory import Inventory
 from pyswarm.agent_runtime.container.launch import Launcher
 from pyswarm.agent_runtime.container.locks import ContainerLocks
+from pyswarm.agent_runtime.container.logs.archive import LogArchive
 from pyswarm.agent_runtime.container.mounts.database_journals import DatabaseJournals
 from pyswarm.agent_runtime.container.mounts.init_layers import InitLayers
 from pyswarm.agent_runtime.container.mounts.persistent_volumes import PersistentVolumes
@@ -196,6 +197,7 @@ async def assemble(
         images=images,
         seeder=VolumeSeeder(volumes, images, inventory, scratch=state.root),
         eraser=eraser,
+        log_archive=LogArchive(paths.log_archive, config.logs_archive_size, SYSTEM_CLOCK),
         written_files=WrittenFileKeeper(kept_files, host),
         settlement=FileSettlement(state=state, store=kept_files),
         journals=DatabaseJournals(paths.runtime / "database-journals", preparer),

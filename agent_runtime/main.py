@@ -41,7 +41,7 @@ from pyswarm.common.rpc.lazy_service import lazy_service
 from pyswarm.common.rpc.server import AddServicer, serve_unix
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.v1 import volume_jobs_pb2
+from pyswarm.proto.v1 import logs_pb2, volume_jobs_pb2
 from pyswarm.proto.v1.build_pb2_grpc import add_BuilderServicer_to_server
 from pyswarm.proto.v1.layers_pb2_grpc import add_LayerExchangeServicer_to_server
 from pyswarm.proto.v1.runtime_pb2_grpc import add_RuntimeServicer_to_server
@@ -120,6 +120,7 @@ async def serve(paths: NodePaths, config: NodeSettings, open_images: Callable[[]
             partial(add_BuilderServicer_to_server, builder),
             partial(add_LayerExchangeServicer_to_server, exchange),
             lazy_service(volume_jobs_pb2, "VolumeData", partial(_volume_data_service, parts)),
+            lazy_service(logs_pb2, "NodeLogs", partial(_node_logs_service, parts)),
         ]
         server = await serve_unix(paths.runtime_socket, services, group_from=paths.docker_socket)
         log.info("serving", socket=paths.runtime_socket, cgroups=cgroups.layout.version, containers=len(inventory))
@@ -129,6 +130,7 @@ async def serve(paths: NodePaths, config: NodeSettings, open_images: Callable[[]
         heap_trimmer = tasks.create_task(trim_heap_when_idle(), name="memory")
         monitors = [tasks.create_task(collector.run(), name="disk-collector")]
         monitors.append(tasks.create_task(parts.protection.run(lambda: parts.spawner.pid), name="protection"))
+        monitors.append(tasks.create_task(parts.containers.log_archive.run(), name="log-archive"))
         if parts.pool_mounts.has_pool():
             parts.pool_mounts.pool.start_monitors()
         await stopping.wait()
@@ -147,6 +149,12 @@ def _volume_data_service(parts: RuntimeComponents) -> object:
     from pyswarm.agent_runtime.volume.servicer import VolumeDataService
 
     return VolumeDataService(parts, parts.paths.runtime / "restic-cache")
+
+
+def _node_logs_service(parts: RuntimeComponents) -> object:
+    from pyswarm.agent_runtime.task_logs.servicer import NodeLogsService
+
+    return NodeLogsService(parts.inventory, parts.containers.log_archive, SYSTEM_CLOCK)
 
 
 if __name__ == "__main__":

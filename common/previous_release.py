@@ -37,6 +37,10 @@ MANAGERS_LACK_HANG_UP: Final = True
 """They refuse `ExecConfig.hangs_up`."""
 
 
+MANAGERS_LACK_LOG_SEARCH: Final = True
+"""They ignore `SubscribeLogsRequest.search` and `LogOptions.text`, and send no `SearchPlan`."""
+
+
 def managers_ignore_port_labels(labels: Collection[str]) -> bool:
     """They would store a label that restricts a port, and open the port. A request's `has_port_labels` stops them."""
     return "com.pyswarm.ports.private" in labels or "com.pyswarm.ports.loopback" in labels
@@ -55,6 +59,9 @@ AGENTS_BIND_ENCRYPTED_TUNNEL: Final = True
 
 AGENTS_LACK_PATH_ENCRYPTION: Final = True
 """They use WireGuard only for encrypted networks, send probes without a note, and cannot follow a key rotation."""
+
+AGENTS_LACK_LOG_SEARCH: Final = True
+"""They keep no logs of removed tasks, and would ignore a search's filters. They set no `searches` when they listen."""
 
 AGENTS_NAME_NO_VOLUMES: Final = True
 """They ignore `Task.keeps_volumes`, so a named mount in place of an anonymous volume would start empty."""
@@ -75,6 +82,9 @@ RUNTIME_FEATURES_FOR_AGENTS: Final = """
 
 SETTLES_FILES: Final = "settles_files"
 """Its runtimes lack SettleFiles, and this feature. An ended task's files then stay until its containers are removed."""
+
+RUNTIMES_LACK_LOG_ARCHIVE: Final = True
+"""Its runtimes do not serve `NodeLogs`."""
 
 # Its clients, as this release's daemons meet them.
 

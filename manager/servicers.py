@@ -14,6 +14,7 @@ from pyswarm.manager.api.identity.root_rotation import RootRotationsServicer
 from pyswarm.manager.api.identity.user_certificates import UserBootstrapServicer
 from pyswarm.manager.api.identity.users import UsersServicer
 from pyswarm.manager.api.images import ClusterImagesServicer
+from pyswarm.manager.api.log_handover import LogHandover
 from pyswarm.manager.api.logs import LogBrokerServicer, LogsServicer
 from pyswarm.manager.api.needs import NeedsServicer
 from pyswarm.manager.api.networks import NetworksServicer
@@ -50,7 +51,11 @@ class Services(NamedTuple):
 
 
 def services_by_listener(parts: ManagerParts, features: Sequence[Feature], ca: CAServicer) -> Services:
-    shared = [*_user_services(parts, features), *(service for feature in features for service in feature.services)]
+    handover = LogHandover(
+        parts.broker, parts.config.paths.runtime_socket, parts.store, parts.store_access["writer"], parts.config.node_id
+    )
+    user_services = _user_services(parts, features, handover)
+    shared = [*user_services, *(service for feature in features for service in feature.services)]
     user_bootstrap = UserBootstrapServicer(signer=parts.signer, check_time=parts.check_time, **parts.store_access)
     path_checks = PathChecksServicer(parts.store, parts.relay.check_paths, own_id=parts.config.node_id)
     return Services(
@@ -60,7 +65,7 @@ def services_by_listener(parts: ManagerParts, features: Sequence[Feature], ca: C
             partial(add_CAServicer_to_server, ca),
             partial(add_DiscoveryServicer_to_server, DiscoveryServicer(parts.store, parts.engine)),
             partial(add_DispatcherServicer_to_server, DispatcherServicer(parts.dispatcher)),
-            partial(add_LogBrokerServicer_to_server, LogBrokerServicer(parts.broker)),
+            partial(add_LogBrokerServicer_to_server, LogBrokerServicer(parts.broker, handover.receive)),
             partial(add_PathChecksServicer_to_server, path_checks),
         ],
         bootstrap=[
@@ -74,7 +79,7 @@ def services_by_listener(parts: ManagerParts, features: Sequence[Feature], ca: C
     )
 
 
-def _user_services(parts: ManagerParts, features: Sequence[Feature]) -> list[AddServicer]:
+def _user_services(parts: ManagerParts, features: Sequence[Feature], handover: LogHandover) -> list[AddServicer]:
     store, engine, clock, access = parts.store, parts.engine, parts.clock, parts.store_access
     audit = AuditServicer(
         auditor=parts.auditor,
@@ -88,6 +93,7 @@ def _user_services(parts: ManagerParts, features: Sequence[Feature]) -> list[Add
         features=features,
         runtime_socket=parts.config.paths.runtime_socket,
         survey=parts.broker.questions.survey,
+        collect_logs=handover.collect,
         **access,
     )
     images = ClusterImagesServicer(dispatcher=parts.dispatcher, **access)

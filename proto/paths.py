@@ -150,6 +150,11 @@ class NodePaths:
         return self.runtime / "containers"
 
     @property
+    def log_archive(self) -> Path:
+        """The logs of removed tasks (agent_runtime/container/logs/archive.py)."""
+        return self.runtime / "log-archive"
+
+    @property
     def kept_files(self) -> Path:
         """Exists once the node has kept any files (agent_runtime/volume/kept)."""
         return self.runtime / "kept-files"

@@ -11,6 +11,8 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
+import grpc.aio
+
 from pyswarm.common import log as logging
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.daemon.supervisor_client import notify_supervisor
@@ -37,6 +39,7 @@ from pyswarm.worker.agent.dispatcher.session import Sessions
 from pyswarm.worker.agent.left_behind import LeftBehindCheck
 from pyswarm.worker.agent.logs import LogPublisher
 from pyswarm.worker.agent.role import RoleState
+from pyswarm.worker.agent.stored_logs import StoredLogs
 from pyswarm.worker.runtime.port import RuntimePort
 
 if TYPE_CHECKING:
@@ -93,6 +96,7 @@ class ClusterMember:
         on_desired_role: Callable[[RoleState], None] = lambda _: None,
         on_reboot_request: Callable[[str], None] = lambda _: None,
         relay: "RelayDialer | None" = None,
+        runtime_channel: grpc.aio.Channel | None = None,
         describe: Callable[[], NodeDescription],
         conditions: Callable[[], tuple[NodeCondition, ...]],
         problems: GetProblems | None = None,
@@ -152,8 +156,15 @@ class ClusterMember:
         self._left_behind = LeftBehindCheck(
             certificates=self._credentials.certificates, managers=lambda: pool.addresses, clock=SYSTEM_CLOCK
         )
+        self._stored_logs = None if runtime_channel is None else StoredLogs(runtime_channel, pool, paths.log_archive)
         self._logs = LogPublisher(
-            pool=pool, runtime=runtime, tasks=agent, has_contact=self._contact.connected, relay=relay, paths=paths
+            pool=pool,
+            runtime=runtime,
+            tasks=agent,
+            has_contact=self._contact.connected,
+            relay=relay,
+            paths=paths,
+            stored=self._stored_logs,
         )
         self._session_id = ""
         self._has_reported_session = False
@@ -183,6 +194,8 @@ class ClusterMember:
                 group.create_task(self._sessions.run(), name="sessions")
                 group.create_task(self._credentials.run(), name="credentials")
                 group.create_task(self._logs.run(), name="logs")
+                if self._stored_logs is not None:
+                    group.create_task(self._stored_logs.run(), name="stored-logs")
         finally:
             await self._pool.close()
             await self._renewal_pool.close()
@@ -199,6 +212,17 @@ class ClusterMember:
         if leave_raft is not None:
             await _notify_best_effort(leave_raft())
         await _notify_best_effort(self._sessions.send_leave(is_permanent=True))
+
+    @property
+    def is_connected(self) -> bool:
+        return self._contact.connected.is_set()
+
+    async def give_up_logs(self, *, hands_over: bool) -> None:
+        """Erase the logs of the cluster that this node has left, after handing them to a manager if it can."""
+        if self._stored_logs is not None:
+            if hands_over:
+                await self._stored_logs.hand_over()
+            await self._stored_logs.erase()
 
     async def end_tasks(self) -> None:
         """Stop this node's tasks, then notify the managers, which start replacements: no task ever runs twice at once.
@@ -230,6 +254,8 @@ class ClusterMember:
             await self._listener.first_session_opened()
         if message.reboot.id and message.reboot.instance_id == self._instance.id:
             self._on_reboot_request(message.reboot.id)
+        if message.desired_role and self._stored_logs is not None:
+            self._stored_logs.set_role(Role(message.desired_role))
         if message.desired_role:
             self._on_desired_role(RoleState(Role(message.desired_role), message.promotions))
 

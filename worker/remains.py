@@ -16,6 +16,7 @@ from pyswarm.proto.errors import NotFound
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.v1.volume_jobs_pb2_grpc import VolumeDataStub
+from pyswarm.worker.agent.stored_logs import erase_archive
 from pyswarm.worker.network.networks import Networks
 from pyswarm.worker.runtime.client import RuntimeClient
 from pyswarm.worker.runtime.port import RuntimePort
@@ -47,7 +48,9 @@ async def _remove(paths: NodePaths) -> dict[str, Any]:
     try:
         await leave_devices(paths, VolumeDataStub(runtime.channel), SyncTunnel(paths, 0))
         secrets, volumes = SecretFiles(paths.run / "secrets"), TaskVolumes(paths.task_volumes)
-        return {"containers": await remove_task_leftovers(runtime, network, secrets, volumes)}
+        containers = await remove_task_leftovers(runtime, network, secrets, volumes)
+        await erase_archive(runtime.channel)
+        return {"containers": containers}
     finally:
         await network.close()
         await runtime.close()

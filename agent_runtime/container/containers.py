@@ -18,6 +18,7 @@ from pyswarm.agent_runtime.container.inventory import Inventory, not_found
 from pyswarm.agent_runtime.container.launch import CannotStart, Launcher
 from pyswarm.agent_runtime.container.lifecycle import Action, Request, action_for
 from pyswarm.agent_runtime.container.locks import ContainerLocks
+from pyswarm.agent_runtime.container.logs.archive import LogArchive
 from pyswarm.agent_runtime.container.logs.drivers import settings_of, with_default_log_driver
 from pyswarm.agent_runtime.container.mounts import etc_mounts, limited_layer
 from pyswarm.agent_runtime.container.mounts.database_journals import DatabaseJournals
@@ -65,6 +66,7 @@ class Containers:
     images: ImageStore
     seeder: VolumeSeeder
     eraser: BackgroundEraser
+    log_archive: LogArchive
     written_files: WrittenFileKeeper
     settlement: FileSettlement
     journals: DatabaseJournals
@@ -324,7 +326,7 @@ class Containers:
         erase_later: bool = False,
         set_files_aside: bool = False,
     ) -> None:
-        """Remove a container and all its files. A running one is killed with `force`, and rejected without.
+        """Remove a container and its files, but for a task's log. A running one is removed only with `force`.
 
         `with_volumes`: also remove its anonymous volumes, unless another container uses them. `erase_later`: return
         before its files are erased. `set_files_aside`: a replica's files become kept files.
@@ -358,6 +360,7 @@ class Containers:
                 await self.settlement.settle(entry, discard=False)
             if layer := self.preparer.state.limited_layer(entry.record):
                 await asyncio.to_thread(layer.unmount)
+            self.log_archive.keep(entry.record, entry.log)
             leftovers = [self.preparer.state.discard(entry.record.id)]
             entry.detach_clients(None)
             entry.close()

@@ -1,7 +1,8 @@
 """Decide what a node removes from its disk: images, build cache and kept files, weighed together (pure).
 
 Logs, volumes and retained copies of volumes are the only copy of their data. They count towards the disk's usage, so
-other things make way for them, and are never removed here. `collector.py` takes the snapshot and carries out the plan.
+other things make way for them, and are never removed here; the log archive has a policy of its own. `collector.py`
+takes the snapshot and carries out the plan.
 """
 
 from collections import Counter

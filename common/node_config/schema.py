@@ -280,6 +280,16 @@ class NodeSettings:
             section="images",
         ),
     ]
+    logs_archive_size: Annotated[
+        int | None,
+        SettingInfo(
+            checks.size_or_auto,
+            "auto",
+            'a size, such as "512m" or "2g"; "auto"; 0 to keep none',
+            "disk space for the logs of removed tasks; `auto` is 5% of the disk, and at most 10 GiB",
+            section="logs",
+        ),
+    ]
     builds_memory: Annotated[
         int | None,
         SettingInfo(

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Callable
 
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.concurrency.retry import RECONNECT_IDLE, Retries
-from pyswarm.common.rules.tasks.log_deduplication import LogDeduplicator
+from pyswarm.common.rules.tasks.log_deduplication import LogDeduplicator, is_notice
 from pyswarm.proto.errors import NotFound, Unavailable
 from pyswarm.proto.v1.logs_pb2 import LogMessage, LogOptions
 
@@ -26,7 +26,7 @@ async def follow_logs(open_stream: OpenLogStream, options: LogOptions) -> AsyncI
             async for message in open_stream(request):
                 policy.reset()
                 has_started = True
-                new_lines = message if message.note else deduplicator.filter_new(message)
+                new_lines = message if is_notice(message) else deduplicator.filter_new(message)
                 if new_lines is not None:
                     yield new_lines
             return

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 from itertools import count
 from math import inf
 
-from pyswarm.common.rules.tasks.log_deduplication import with_chunks
+from pyswarm.common.rules.tasks.log_deduplication import is_notice, with_chunks
 from pyswarm.proto.v1.logs_pb2 import LogMessage
 
 BUFFERED_BYTES_MAX = 32 * 1024 * 1024
@@ -19,24 +19,31 @@ _OVERHEAD_BYTES = 500
 async def in_timestamp_order(
     messages: AsyncIterator[LogMessage], *, max_buffered_bytes: int = BUFFERED_BYTES_MAX
 ) -> AsyncIterator[LogMessage]:
-    """Yield a finite stream in timestamp order. If the buffer overflows, its earliest lines are yielded early.
+    """Yield a stream in timestamp order. If the buffer overflows, its earliest lines are yielded early.
 
     The lines of one container keep their order, even if the clock was set back. Notes about missing logs come last.
+    Lines wait for the end of the stream, or for a search to report that it has `reached` their time.
     """
     heap: list[tuple[float, int, LogMessage]] = []
     latest: dict[tuple[str, str], float] = {}
-    sequence, size = count(), 0
+    sequence, size, reached = count(), 0, -inf
     async for batch in messages:
-        for message in _split_by_timestamp(batch):
+        if reached == inf or (is_notice(batch) and not batch.note and not batch.reached):
+            yield batch
+            continue
+        reached = batch.reached or reached
+        for message in () if batch.reached else _split_by_timestamp(batch):
             source = message.task_id, message.container
             timestamp = inf if message.note else max(_timestamp(message), latest.get(source, 0.0))
             latest[source] = timestamp
             heapq.heappush(heap, (timestamp, next(sequence), message))
             size += _memory_bytes(message)
-        while size > max_buffered_bytes:
+        while heap and (size > max_buffered_bytes or heap[0][0] < reached or reached == inf):
             message = heapq.heappop(heap)[2]
             size -= _memory_bytes(message)
             yield message
+        if reached == inf:
+            yield batch
     while heap:
         yield heapq.heappop(heap)[2]
 

@@ -54,10 +54,12 @@ NOT_SENT: Final[Mapping[str, frozenset[str]]] = {
             "has_data_locations",
             "is_migrating",
             "takes_inventories",
+            "lost_logs",
         }
     ),
     "Service": frozenset({"logins", "identities"}),
-    "Node": frozenset({"agent_certificate_since", "manager_certificate_since", "inventory"}),
+    "Node": frozenset({"agent_certificate_since", "manager_certificate_since", "inventory", "has_handed_over_logs"}),
+    "User": frozenset({"access_since"}),
     "Revision": frozenset({"removal"}),
     "SecretSpec": frozenset({"data"}),
     "TaskSpec": frozenset({"restarts"}),

@@ -580,6 +580,8 @@ class Node(Struct, frozen=True, omit_defaults=True, gc=False, tag="node"):
     trust: NodeTrust | None = None
     floating: FloatingStatus | None = None
     inventory: Inventory = Inventory.UNSET
+    has_handed_over_logs: bool = False
+    """It is leaving or being removed, and a manager has all of its logs."""
 
 
 class JoinTokens(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -689,6 +691,8 @@ class Cluster(Struct, frozen=True, omit_defaults=True, gc=False, tag="cluster"):
     """For manager/migrations: `format` is raised, but not all objects are converted yet. Set together with it."""
     takes_inventories: bool = False
     """The managers were restored from an older state, so each node is asked once what it has (`Node.inventory`)."""
+    lost_logs: Mapping[str, float] = {}
+    """By hostname: when a node was removed that had not handed over all of its logs."""
 
 
 class Secret(Struct, frozen=True, omit_defaults=True, gc=False, tag="secret"):

@@ -4,6 +4,7 @@ A user's certificate only names the user. The role, scope, expiry and keys store
 Times are seconds since the epoch.
 """
 
+from collections.abc import Mapping
 from enum import IntEnum
 from typing import Final
 
@@ -113,6 +114,8 @@ class User(Struct, frozen=True, omit_defaults=True, gc=False, tag="user"):
     invitation: Invitation | None = None
     measured_disk_bytes: int = 0
     """What the nodes held for the scope at the last measurement, if that exceeded its disk quota; otherwise 0."""
+    access_since: Mapping[str, float] = {}
+    """For each entry of `spec.stacks`, or "*" without a scope: the logs of tasks created since then are the user's."""
 
     @property
     def exceeds_disk_quota(self) -> bool:

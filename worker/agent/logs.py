@@ -21,6 +21,7 @@ from pyswarm.worker.agent.interfaces import RelayPort
 from pyswarm.worker.agent.log_merging import NodeTasks, TaskLogReader
 from pyswarm.worker.agent.log_reading import ContainerWaiter
 from pyswarm.worker.agent.path_queries import PathQueryHandler
+from pyswarm.worker.agent.stored_logs import StoredLogs, filtered, search_stored_logs
 from pyswarm.worker.runtime.port import RuntimePort
 
 log = get_logger(__name__)
@@ -44,8 +45,13 @@ class LogPublisher:
         has_contact: asyncio.Event,
         relay: RelayPort | None = None,
         paths: NodePaths | None = None,
+        stored: StoredLogs | None = None,
     ) -> None:
-        """`has_contact` is set while this node has a session; without one it gets no subscriptions."""
+        """`has_contact` is set while this node has a session; without one it gets no subscriptions.
+
+        A node that uses Docker Engine has no `stored` logs: it only reads those of the tasks that the managers name.
+        """
+        self._stored = stored
         self._pool = pool
         self._has_contact = has_contact
         self._waiter = ContainerWaiter(runtime)
@@ -68,6 +74,7 @@ class LogPublisher:
         serving: dict[str, set[asyncio.Task[None]]] = {}
         stub = logs_pb2_grpc.LogBrokerStub(self._pool.channel())
         request = pb.ListenSubscriptionsRequest(answers_paths=True, answers_relays=self._relay is not None)
+        request.searches = True
         async with asyncio.TaskGroup() as group:
             waiter = group.create_task(self._waiter.run(), name="log-arrivals")
             try:
@@ -77,6 +84,9 @@ class LogPublisher:
                         continue
                     if subscription.HasField("question"):
                         group.create_task(self._paths.answer(subscription.question, stub), name="answer-paths")
+                        continue
+                    if subscription.hand_over and self._stored is not None:
+                        group.create_task(self._stored.hand_over(), name="hand-over-logs")
                         continue
                     if subscription.close:
                         for task in serving.pop(subscription.id, ()):
@@ -104,9 +114,11 @@ class LogPublisher:
             log.warning("failed to publish logs", subscription=subscription.id, reason=first_error(errors))
 
     async def _read_all(self, subscription: pb.LogSubscription, ready: asyncio.Queue[pb.LogMessage | None]) -> None:
-        async with asyncio.TaskGroup() as group:
-            for task_id in subscription.task_ids:
-                group.create_task(self._reader.read(task_id, subscription.options, ready.put), name=f"read-{task_id}")
+        if (options := await search_stored_logs(self._stored, subscription, ready.put)) is not None:
+            emit = filtered(options, ready.put)
+            async with asyncio.TaskGroup() as group:
+                for task_id in subscription.task_ids:
+                    group.create_task(self._reader.read(task_id, options, emit), name=f"read-{task_id}")
         await ready.put(None)
 
 

@@ -281,6 +281,19 @@ def numbers(directory: Path) -> list[int]:
         return []
 
 
+def time_range(directory: Path) -> tuple[float, float]:
+    """Return the timestamps of a log's first and last output; zeros if it has none."""
+    timestamps = []
+    file_numbers = numbers(directory)
+    # The newest file may be empty, and the oldest may be rotated away meanwhile.
+    for number in {*file_numbers[:2], *file_numbers[-2:]}:
+        with suppress(FileNotFoundError), path_of(directory, number, "index").open("rb", buffering=0) as index:
+            last = max(0, os.fstat(index.fileno()).st_size // ENTRY.size - 1) * ENTRY.size
+            ends = (decode(os.pread(index.fileno(), ENTRY.size, position)) for position in (0, last))
+            timestamps += [chunk.timestamp for end in ends for chunk in end if chunk.timestamp]
+    return min(timestamps, default=0.0), max(timestamps, default=0.0)
+
+
 def _full_files(directory: Path) -> list[Path]:
     """Return the uncompressed stream files other than the current ones, oldest first."""
     last = max(numbers(directory), default=0)

@@ -51,6 +51,11 @@ def lengths(entries: bytes) -> dict[str, int]:
     """Return the total bytes per stream of complete entries, at a tenth of the cost of decoding them."""
     view = memoryview(entries)
     chunk_lengths, streams = view.cast("I")[2::4], view.cast("H")[6::8]
+    # A search calls this for every entry. Only damaged entries need the slow way.
+    is_stderr = entries[12 :: ENTRY.size]
+    if not (is_stderr.translate(None, b"\0\1") or entries[13 :: ENTRY.size].strip(b"\0")):
+        stderr = sum(compress(chunk_lengths, is_stderr)) if 1 in is_stderr else 0
+        return {"stdout": sum(chunk_lengths) - stderr, "stderr": stderr}
     return {stream: sum(compress(chunk_lengths, map(number.__eq__, streams))) for number, stream in enumerate(STREAMS)}
 
 

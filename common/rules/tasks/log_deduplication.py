@@ -54,7 +54,8 @@ class LogDeduplicator:
                 self._to_skip[key] = (last_at, max(0, count - lines))
                 if lines <= count:
                     return None
-                chunk = LogLines(timestamp=at, stream=chunk.stream, data=chunk.data.split(b"\n", count)[-1])
+                data = chunk.data.split(b"\n", count)[-1]
+                chunk = LogLines(timestamp=at, stream=chunk.stream, data=data, is_context=chunk.is_context)
                 lines -= count
             else:
                 # Stop comparing once past the repeats, because a node's clock may be set back.
@@ -67,9 +68,15 @@ class LogDeduplicator:
         self._last[key] = (at, count + lines if at == last_at else lines)
 
 
+def is_notice(message: LogMessage) -> bool:
+    """Whether a message is about the logs, and has no line."""
+    is_of_search = message.reached or message.HasField("source") or message.HasField("gap") or message.HasField("plan")
+    return bool(message.note or is_of_search)
+
+
 def chunks_of(message: LogMessage) -> list[LogLines]:
     """Return a message's chunks, whether or not the client requested chunked messages."""
-    if message.pieces or message.note:
+    if message.pieces or is_notice(message):
         return list(message.pieces)
     return [LogLines(timestamp=message.timestamp, stream=message.stream, data=message.data)]
 

@@ -61,7 +61,9 @@ def _response(request: Request, source: _Source) -> Response:
 
 async def _chunks(request: Request, source: _Source, options: LogOptions) -> Chunks:
     logs = LogsStub(request.node.channel(request.node.paths.manager_socket))
-    selector = {"task_ids": [source.task_id]} if source.task_id else {"service_ids": [source.service_id]}
+    selector: dict[str, Any] = (
+        {"task_ids": [source.task_id]} if source.task_id else {"service_ids": [source.service_id]}
+    )
     calls: list[Any] = []
 
     def open_stream(log_options: LogOptions) -> AsyncIterator[LogMessage]:

@@ -6,7 +6,7 @@ leader; `common/rpc/forward.py` forwards them.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Unpack
@@ -19,7 +19,7 @@ from pyswarm.common.rules.silent_nodes import silent_node_warnings
 from pyswarm.common.validation.specs import validate_node_spec
 from pyswarm.manager.api.access.checks import permitted
 from pyswarm.manager.api.batched_encoding import encode_in_batches
-from pyswarm.manager.api.caller import caller_rights, in_callers_thread, visible_part
+from pyswarm.manager.api.caller import authorize_caller, caller_rights, in_callers_thread, visible_part
 from pyswarm.manager.api.control.cluster import ClusterMethods, require_cluster
 from pyswarm.manager.api.control.events import stream_events
 from pyswarm.manager.api.control.explain import explain, explanation_message
@@ -70,9 +70,13 @@ class ControlServicer(
         features: Sequence[Feature],
         runtime_socket: Path | None = None,
         survey: Survey | None = None,
+        collect_logs: Callable[[str], Awaitable[None]] | None = None,
         **access: Unpack[StoreAccess],
     ) -> None:
-        """`runtime_socket` connects to this node's runtime, which queries registries. `survey` asks the nodes."""
+        """`runtime_socket` connects to this node's runtime, which queries registries. `survey` asks the nodes.
+
+        `collect_logs` has a node hand over its logs.
+        """
         super().__init__(**access)
         self._service_list = ServiceListEncoder(self._store)
         self._listed_nodes = EncodingCache(pb.ListNodesResponse, "nodes", types_pb2.Node)
@@ -80,6 +84,7 @@ class ControlServicer(
         self._runtime_socket = runtime_socket
         self._features = features
         self._survey = survey
+        self._collect_logs = collect_logs
 
     # -- this manager
 
@@ -154,6 +159,11 @@ class ControlServicer(
                 )
             return remove_node(snapshot, node.id, force=request.force, now=self._clock.now())
 
+        if request.force and self._collect_logs is not None:  # without it, only a node that is down can be removed
+            await self._consensus.read_barrier()
+            snapshot = self._store.view
+            authorize_caller(snapshot, remove(snapshot).changes)
+            await self._collect_logs(one_node(snapshot, request.id).id)
         await self._writer.update(remove)
         return pb.RemoveNodeResponse()
 

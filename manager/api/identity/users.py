@@ -8,6 +8,7 @@ from typing import Any
 from pyswarm.common.log import get_logger
 from pyswarm.common.pki.invitation import SECRET_BYTES, make_invitation
 from pyswarm.common.rpc.identity import current_caller, current_user
+from pyswarm.manager.api.access.logs import with_access_times
 from pyswarm.manager.api.access.quotas import scope_usage
 from pyswarm.manager.api.access.scope import check_scope
 from pyswarm.manager.api.control.cluster import require_cluster
@@ -32,7 +33,7 @@ class UsersServicer(StoreServicer, users_pb2_grpc.UsersServicer):
         def create(snapshot: Snapshot, grant: decide.Grant) -> Plan:
             plan = decide.create_user(snapshot, spec, grant, user_id=user_id, now=self._clock.now())
             check_scope(snapshot, spec)
-            return plan
+            return with_access_times(snapshot, plan, now=self._clock.now())
 
         enrollment = await self._enroll(request, create)
         if spec.restricts_stacks:
@@ -82,7 +83,7 @@ class UsersServicer(StoreServicer, users_pb2_grpc.UsersServicer):
             plan = decide.update_user(user, spec, version=request.version, now=self._clock.now())
             if spec.stacks != user.spec.stacks:
                 check_scope(snapshot, spec)
-            return plan
+            return with_access_times(snapshot, plan, now=self._clock.now())
 
         async with self._writer.serialized():
             version, plan = await self._writer.update(update)

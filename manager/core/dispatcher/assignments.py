@@ -296,6 +296,20 @@ def _may_change_in_place(assigned: AssignedTask) -> bool:
     return bool(has_files or assigned.revision.ports)
 
 
+def releases_of_new_tasks(snapshot: Snapshot, tasks: Iterable[AssignedTask]) -> dict[str, int]:
+    """Return, by task id, the release of its stack that each task starts under. Its log is found by that number."""
+    numbers = {}
+    for assigned in (assigned for assigned in tasks if assigned.task.state <= TaskState.ASSIGNED):
+        service = snapshot.service(assigned.task.service_id)
+        stack = snapshot.stack(service.stack) if service is not None and service.stack else None
+        if stack is None or (status := stack.status_of(stack.current)) is None:
+            continue
+        # A release that is under way may not have reached this service yet.
+        is_older = not status.is_finished and assigned.revision.created_at < status.submitted_at
+        numbers[assigned.task.id] = stack.baseline.number if is_older and stack.baseline else stack.current
+    return numbers
+
+
 def _replaced_files(template: TaskSpec) -> list[SecretReference | ConfigReference]:
     containers = containers_of(template)
     return [file for c in containers if c.secrets or c.configs for file in replaced_files(c)]

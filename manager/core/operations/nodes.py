@@ -7,6 +7,7 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
+from pyswarm.common.rules.tasks.log_search import RETENTION_SECONDS
 from pyswarm.common.values.human import plural
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
@@ -14,6 +15,7 @@ from pyswarm.manager.core.volumes.cluster_users import cluster_volumes_on
 from pyswarm.manager.core.volumes.data_sources import recovery_remedy
 from pyswarm.manager.core.volumes.locations import name_list
 from pyswarm.manager.store.changes import Change, Delete, Plan, Update
+from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, NotFound, Option, Remedy, no_such_object
 from pyswarm.proto.model.objects import Cluster, ManagerStatus, Node
@@ -21,6 +23,8 @@ from pyswarm.proto.model.states import Role, TaskState
 from pyswarm.proto.model.volumes import OperationKind, VolumeOperation
 
 BLACKLIST_GRACE_SECONDS = 7 * 24 * 3600.0
+
+LOST_LOGS_MAX = 20
 
 FOREVER = 1e12
 """A Unix time that no clock will reach. A removed manager must be rejected whenever it comes back: according to its own
@@ -53,7 +57,10 @@ def remove_node(snapshot: Snapshot, node_id: str, *, force: bool, now: float) ->
         )
     changes: list[Change] = [Delete("node", node.id, node.version), *_orphaned_tasks(snapshot, node.id, now)]
     if snapshot.cluster is not None:
-        changes.append(Update(_without_nodes(snapshot.cluster, [node], now)))
+        cluster = _without_nodes(snapshot.cluster, [node], now)
+        if can_store(snapshot, "Cluster.lost_logs"):
+            cluster = _with_lost_logs(cluster, node, now)
+        changes.append(Update(cluster))
     return Plan(tuple(changes), why=f"node {name} was removed")
 
 
@@ -147,6 +154,14 @@ def _without_nodes(cluster: Cluster, nodes: list[Node], now: float) -> Cluster:
     unexpired = {id: end for id, end in cluster.blacklist.items() if end > now}
     added = {n.id: FOREVER if _was_manager(n) else expired_at + BLACKLIST_GRACE_SECONDS for n in nodes}
     return replace(cluster, blacklist=unexpired | added)
+
+
+def _with_lost_logs(cluster: Cluster, node: Node, now: float) -> Cluster:
+    lost = {name: at for name, at in cluster.lost_logs.items() if at + RETENTION_SECONDS > now}
+    if node.description.hostname and not node.has_handed_over_logs:  # without a hostname, it never had a session
+        lost[node.description.hostname] = now
+    newest = sorted(lost.items(), key=lambda item: item[1])[-LOST_LOGS_MAX:]
+    return replace(cluster, lost_logs=dict(newest))
 
 
 def _was_manager(node: Node) -> bool:

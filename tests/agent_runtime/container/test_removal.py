@@ -38,6 +38,7 @@ class Runtime:
             "inventory": self.inventory,
             "locks": Mock(run_shielded=lambda operation: operation),
             "preparer": preparer,
+            "log_archive": Mock(),
             "persistent_volumes": PersistentVolumes(preparer, self.inventory, private=root),
         }
         self.containers = Containers(**self.parts)

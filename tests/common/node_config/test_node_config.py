@@ -53,6 +53,8 @@ cpus = 0.5
 peers = false
 upload-mbit = 100
 remove-above-percent = 0
+[logs]
+archive-size = "1g"
 [builds]
 memory = "2g"
 timeout-seconds = 600

@@ -13,7 +13,16 @@ PAGE = ROOT / "docs/contributing/internal-interfaces.md"
 HEADER = "| service | methods | no certificate | worker | manager | root's socket | lowest user role | scoped users |"
 ALL = "all"
 
-OTHER_DAEMONS = ("Builder", "LayerExchange", "Local", "LocalNetworks", "Runtime", "VolumeData", "VolumePeer")
+OTHER_DAEMONS = (
+    "Builder",
+    "LayerExchange",
+    "Local",
+    "LocalNetworks",
+    "NodeLogs",
+    "Runtime",
+    "VolumeData",
+    "VolumePeer",
+)
 """Services that a manager does not have. Its gate may admit a call to them, which then fails."""
 
 

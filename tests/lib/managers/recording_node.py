@@ -57,7 +57,7 @@ class RecordingNode:
             self.received.append(response)
 
     async def _listen(self, channel: grpc.aio.Channel) -> None:
-        request = logs_pb2.ListenSubscriptionsRequest(answers_paths=True, answers_relays=True)
+        request = logs_pb2.ListenSubscriptionsRequest(answers_paths=True, answers_relays=True, searches=True)
         async with asyncio.TaskGroup() as group:
             async for instruction in LogBrokerStub(channel).ListenSubscriptions(request):
                 self.received.append(instruction)

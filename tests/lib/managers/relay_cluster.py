@@ -31,6 +31,7 @@ from pyswarm.worker.agent.dispatcher.reporter import Reporter
 from pyswarm.worker.agent.dispatcher.session import Sessions
 from pyswarm.worker.agent.logs import LogPublisher
 from pyswarm.worker.agent.relay.dialer import RelayDialer
+from pyswarm.worker.agent.stored_logs import StoredLogs
 from pyswarm.worker.agent.tasks.journal import Journal
 from pyswarm.worker.network.port import JoinedNetwork
 from pyswarm.worker.runtime.client import RuntimeClient
@@ -65,6 +66,7 @@ class RelayWorker:
         self.pool = ManagerPool([cluster.leader.address], lambda: channel_credentials(lambda: self.certificates))
         self.journal = Journal(host.root / "tasks")
         self._contact = Contact()
+        self.stored_logs = StoredLogs(self.runtime.channel, self.pool, host.paths.log_archive)
         self._streams: list[asyncio.Task[None]] = []
 
     def start_agent(self) -> list[asyncio.Task[None]]:
@@ -101,6 +103,7 @@ class RelayWorker:
             tasks=self.agent,
             has_contact=self._contact.connected,
             relay=dialer,
+            stored=self.stored_logs,
         )
         self._streams = [asyncio.create_task(dialer.run()), asyncio.create_task(logs.run())]
 

@@ -244,3 +244,37 @@ async def test_a_container_is_read_only_from_tasks_that_have_it(broker: LogBroke
     with pytest.raises(InvalidArgument, match="service web has no container typo") as caught:
         await read(broker, request)
     assert caught.value.remedy == "Give --container one of: main, shipper."
+
+
+def search_request(text: str) -> pb.SubscribeLogsRequest:
+    return pb.SubscribeLogsRequest(service_ids=["db"], options={"tail": -1, "text": text}, search={})
+
+
+async def notices_and_lines(broker: LogBroker, request: pb.SubscribeLogsRequest) -> list[str]:
+    texts = (m.note or m.gap.message or m.data.decode() async for m in broker.subscribe(request))
+    return [text async for text in texts if text]
+
+
+async def test_an_agent_that_knows_no_filters_is_never_asked_to_search(broker: LogBroker):
+    serving = [asyncio.create_task(serve(broker, node, "no hit")) for node in ("n1", "n2")]
+    assert await notices_and_lines(broker, search_request("crash")) == [
+        "node n1 runs an earlier version, which cannot search its logs: upgrade it, or read them unfiltered",
+        "node n3 did not answer: logs of tasks that ran there earlier are missing",
+    ]
+    assert "no hit" in await notices_and_lines(broker, search_request(""))
+    for task in serving:
+        task.cancel()
+
+
+async def test_a_node_that_hangs_does_not_hold_up_the_logs_of_other_nodes_tasks(
+    broker: LogBroker, monkeypatch: pytest.MonkeyPatch
+):
+    monkeypatch.setattr(logs, "LISTENING_SECONDS_MAX", 0.2)
+    hanging = broker.listen("n2", searches=True)
+    tasks = [asyncio.create_task(serve(broker, "n1", "of n1")), asyncio.ensure_future(anext(hanging))]
+    assert await notices_and_lines(broker, search_request("")) == [
+        "of n1",
+        "nodes n2 and n3 did not answer: logs of tasks that ran there earlier are missing",
+    ]
+    await asyncio.gather(*tasks)
+    await hanging.aclose()

@@ -144,10 +144,10 @@ def test_enumerations_mean_the_same_by_every_number(name: str) -> None:
 
 def test_only_what_is_listed_stays_in_the_store() -> None:
     of_cluster = {"blacklist", "unlock_key", "older_certificates_until", "format", "logins", "restored_at"}
-    of_cluster |= {"plain_until", "key_generation"}
+    of_cluster |= {"plain_until", "key_generation", "lost_logs"}
     of_cluster |= {"is_floating_address_paused", "has_data_locations", "is_migrating", "takes_inventories"}
-    of_node = {"agent_certificate_since", "manager_certificate_since", "inventory"}
-    of_nodes = {Node: of_node}
+    of_node = {"agent_certificate_since", "manager_certificate_since", "inventory", "has_handed_over_logs"}
+    of_nodes = {Node: of_node, User: {"access_since"}}
     of_services = {Service: {"logins", "identities"}, Task: {"attempt", "booking", "node_failures"}}
     of_services |= {objects.Revision: {"removal"}, TaskSpec: {"restarts"}}
     of_ca = {RootCA: {"key_pem", "ticket_key_pem"}, RootRotation: {"key_pem"}, ExternalCA: {"key_pem"}}

@@ -138,6 +138,7 @@ def _parse_task(update: pb.TaskAssignment) -> AcceptedTask:
         service_name=update.service_name,
         status=task.status,
         merge_images_since=update.merge_images_since,
+        release=update.release,
         metadata_access=MetadataAccess(update.metadata_access),
     )
 

@@ -49,6 +49,8 @@ class AcceptedTask(Struct, frozen=True, omit_defaults=True):
     boot: str = ""
     """Identifies the boot in which the task was accepted, or prepared if that was a later one."""
     merge_images_since: float = 0.0
+    release: int = 0
+    """The release of its stack that it was first assigned under."""
     metadata_access: MetadataAccess = MetadataAccess.KEPT
     finished_hooks: int = 0
     """How many of its post-start hooks have succeeded."""

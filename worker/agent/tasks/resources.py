@@ -261,6 +261,7 @@ class ContainerResource(TaskResource):
         if context.paths is not None:
             map_docker_paths(config, context.paths)
             add_kept_files(config, task, member)
+            config.task_created_at, config.release = task.task.created_at, task.release
             # Not on a Docker Engine, where Compose would take the containers for its own.
             config.labels.update(compose_labels(task, member))
         add_task_storage(config, task.spec, prepared.task_directory)

@@ -53,6 +53,8 @@ class PendingMessage(Struct, frozen=True):
     digests: Mapping[str, int] = {}
     is_resumed: bool = False
     stored_statuses: tuple[int, ...] = ()
+    releases: Mapping[str, int] = {}
+    """The releases of the new tasks among `changed`, by task id. An agent keeps the first one that it gets."""
 
     @property
     def is_complete(self) -> bool:
@@ -194,6 +196,7 @@ def _parts(pending: PendingMessage, specs: EncodedSpecs, kinds: Collection[str])
         assignment = part.assignments.assigned.add().task
         assignment.CopyFrom(specs.of(assigned))
         assignment.task.CopyFrom(to_message(assigned.task, types_pb2.Task))
+        assignment.release = pending.releases.get(assigned.task.id, 0)
         tasks += 1
     for task_id in changed.remove:
         part.assignments.withdrawn.add(kind="task", id=task_id)

@@ -1,0 +1,1 @@
+"""Search the logs of the tasks on this node, and hand them over. `container/logs` writes and keeps them."""
