@@ -71,6 +71,7 @@ EXAMPLES: Mapping[str, str] = {
     "stack diff": "pyswarm stack diff app 1 2",
     "stack history": "pyswarm stack history app",
     "stack lock": "pyswarm stack lock --reason 'database overloaded' app",
+    "stack logs": "pyswarm stack logs --since 3d --grep Traceback -C 5 app",
     "stack ls": "pyswarm stack ls",
     "stack maintenance off": "pyswarm stack maintenance off app",
     "stack maintenance on": "pyswarm stack maintenance on --message 'Back at 04:00 UTC' app",

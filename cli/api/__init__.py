@@ -6,6 +6,7 @@ those methods on the thread of `loop_thread.py`. The package `pyswarm` itself ex
 
 from pyswarm.cli.api.client import Client, connect
 from pyswarm.cli.api.execution import ExecResult
+from pyswarm.cli.library.logs import LogLine
 from pyswarm.cli.library.plans import Plan
 from pyswarm.cli.library.projects.summary import Summary
 from pyswarm.cli.library.up.down import DownResult
@@ -20,6 +21,7 @@ __all__ = [
     "ClusterEvent",
     "DownResult",
     "ExecResult",
+    "LogLine",
     "LogMessage",
     "Plan",
     "SavedData",

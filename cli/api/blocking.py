@@ -139,6 +139,7 @@ class BlockingClient:
     exec = _blocking(Client.exec)
     run_job = _blocking(Client.run_job)
     service_logs = _iterating(Client.service_logs)
+    search_logs = _iterating(Client.search_logs)
 
     networks = _blocking(Client.networks)
     create_network = _blocking(Client.create_network)

@@ -25,8 +25,8 @@ from pyswarm.cli.api.stacks import StackClient
 from pyswarm.cli.client import control, event_following
 from pyswarm.cli.client.nodes.requirements import unmet_needs
 from pyswarm.cli.client.relay import RelayClient
-from pyswarm.cli.commands.services.logs import find_log_sources, read_logs
 from pyswarm.cli.flags.service_spec import new_spec
+from pyswarm.cli.library.logs import LogBatch, LogGap, LogLine, LogQuery, incomplete_error, read_logs
 from pyswarm.cli.library.progress import NO_PROGRESS
 from pyswarm.cli.library.projects.building.builds import ImageBuild
 from pyswarm.cli.library.projects.images import build_images, find_images
@@ -53,7 +53,7 @@ from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.model.states import RestartCondition
 from pyswarm.proto.v1.control_pb2 import ClusterEvent
-from pyswarm.proto.v1.logs_pb2 import LogMessage, LogOptions
+from pyswarm.proto.v1.logs_pb2 import LogMessage
 from pyswarm.proto.v1.runtime_pb2 import ExecConfig
 
 _FAILED_JOB_LINES: Final = 20
@@ -275,10 +275,61 @@ class Client(StackClient, BackupClient, OnCallClient, ResourceClient):
         self, name: str, *, follow: bool = False, tail: int | None = None
     ) -> AsyncIterator[LogMessage]:
         """Yield one message for each log line of a service or task, as `pyswarm service logs` does."""
-        options = LogOptions(follow=follow, tail=-1 if tail is None else tail, in_pieces=True)
-        async for message, _ in read_logs(self, *await find_log_sources(self, name), options):
+        query = LogQuery(name=name, follow=follow, tail=-1 if tail is None else tail, is_tail_per_task=True)
+        async for batch in self._log_batches(query):
+            origin = batch.origin
+            message = LogMessage(
+                task_id=origin.task_id,
+                container=origin.container,
+                node_id=origin.node_id,
+                details=batch.details,
+                pieces=batch.chunks,
+            )
             for line in split_into_lines(message):
                 yield line
+
+    async def search_logs(
+        self,
+        text: str = "",
+        *,
+        service: str = "",
+        stack: str = "",
+        ignore_case: bool = False,
+        context: int = 0,
+        release: int = 0,
+        since: float = 0.0,
+        until: float = 0.0,
+        tail: int | None = None,
+        follow: bool = False,
+    ) -> AsyncIterator[LogLine]:
+        """Yield the lines of a service or a stack that contain `text`, also from tasks that were removed."""
+        query = LogQuery(
+            name=service,
+            stack=stack,
+            text=text,
+            ignore_case=ignore_case,
+            context=context,
+            release=release,
+            since=since,
+            until=until,
+            tail=-1 if tail is None else tail,
+            follow=follow,
+        )
+        async for batch in self._log_batches(query):
+            for line in batch.lines():
+                yield line
+
+    async def _log_batches(self, query: LogQuery) -> AsyncIterator[LogBatch]:
+        failures = []
+        async for item in read_logs(self, query):
+            if not isinstance(item, LogGap):
+                yield item
+            elif item.is_failure and not query.follow:
+                failures.append(item)
+            else:
+                notices.warn(item.message)
+        if failures:
+            raise incomplete_error(failures)
 
     async def follow_events(self, *kinds: str, since: float = 0.0) -> AsyncIterator[ClusterEvent]:
         """Yield events of these kinds (by default all) from the Unix time `since` (by default now), and reconnect."""
@@ -377,5 +428,6 @@ class Client(StackClient, BackupClient, OnCallClient, ResourceClient):
         return await self._output(goal.service_id)
 
     async def _output(self, service_id: str, *, tail: int | None = None) -> str:
+        await self.service(service_id)  # the logs of a job that was removed meanwhile are not its result
         lines = [line.data + b"\n" async for line in self.service_logs(service_id, tail=tail)]
         return b"".join(lines).decode(errors="replace")

@@ -379,12 +379,19 @@ class ControlClient:
         return aiter(self._stub.Watch(request))
 
     def logs(
-        self, *, service_ids: Sequence[str], task_ids: Sequence[str], options: "logs_pb2.LogOptions"
+        self,
+        *,
+        service_ids: Sequence[str],
+        task_ids: Sequence[str],
+        options: "logs_pb2.LogOptions",
+        search: "logs_pb2.LogSearch | None" = None,
     ) -> AsyncIterator["logs_pb2.LogMessage"]:
         from pyswarm.proto.v1 import logs_pb2
 
         stub: logs_pb2_grpc.LogsAsyncStub = service_stub(self.channel, logs_pb2, "Logs")
-        request = logs_pb2.SubscribeLogsRequest(service_ids=service_ids, task_ids=task_ids, options=options)
+        request = logs_pb2.SubscribeLogsRequest(
+            service_ids=service_ids, task_ids=task_ids, options=options, search=search
+        )
         return aiter(stub.SubscribeLogs(request))
 
 

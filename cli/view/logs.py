@@ -8,7 +8,6 @@ from operator import itemgetter
 from msgspec import Struct
 
 from pyswarm.cli.records import TaskList
-from pyswarm.cli.view.table import SHORT_ID
 from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.common.printable import escape_line
 from pyswarm.proto.model.objects import Task
@@ -22,20 +21,6 @@ class LogStyle(Struct, frozen=True):
     no_task_ids: bool = False
     no_trunc: bool = False
     details: bool = False
-
-
-def origin_of(task_id: str, tasks: TaskList, style: LogStyle, container: str = "") -> str:
-    """Return the line prefix `service.slot.task@node` or `service.slot/container.task@node`; "" for raw output."""
-    if style.raw:
-        return ""
-    task = next((t for t in tasks.tasks if t.id == task_id), None)
-    short_id = task_id if style.no_trunc else task_id[:SHORT_ID]
-    suffix = f"/{container}" if container else ""
-    if task is None:
-        return f"{short_id}{suffix}    | "
-    name = task_name(task, tasks, no_resolve=style.no_resolve) + suffix
-    node = task.node_id if style.no_resolve else tasks.hostname(task.node_id)
-    return f"{name if style.no_task_ids else f'{name}.{short_id}'}@{node}    | "
 
 
 def log_lines(chunk: LogLines, details: str, origin: str, style: LogStyle) -> bytes:

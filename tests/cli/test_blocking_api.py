@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from itertools import islice
 from pathlib import Path
 from typing import Any
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import Mock
 
 import pytest
 from lib.fakes.live_manager import LiveManager, live_manager
@@ -23,10 +23,10 @@ from pyswarm.cli import notices
 from pyswarm.cli.api import ClusterEvent, blocking
 from pyswarm.cli.api.loop_thread import Call
 from pyswarm.cli.api.projects import load
+from pyswarm.cli.library.logs import LogBatch, LogGap, LogOrigin
 from pyswarm.cli.library.progress import Progress
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmWarning, Unavailable
 from pyswarm.proto.model.states import Availability
-from pyswarm.proto.v1.logs_pb2 import LogMessage
 from pyswarm.proto.v1.types_pb2 import LogLines
 
 pytestmark = pytest.mark.long
@@ -138,19 +138,17 @@ def test_a_large_log_crosses_threads_in_batches_and_its_error_comes_last(
 ) -> None:
     lines = [b"line %d" % number for number in range(5000)]
 
-    async def read_logs(*arguments: Any) -> AsyncIterator[tuple[LogMessage, None]]:
-        assert arguments[-1].in_pieces
-        yield LogMessage(task_id="t", pieces=[LogLines(stream="stdout", data=b"\n".join(lines))]), None
-        raise Unavailable("the logs are incomplete")
+    async def read_logs(*arguments: Any) -> AsyncIterator[LogBatch | LogGap]:
+        yield LogGap("node w1 is not connected", is_failure=True)
+        yield LogBatch(LogOrigin(task_id="t"), [LogLines(stream="stdout", data=b"\n".join(lines))])
 
     calls = Mock(wraps=Call)
-    monkeypatch.setattr("pyswarm.cli.api.client.find_log_sources", AsyncMock(return_value=([], [], None)))
     monkeypatch.setattr("pyswarm.cli.api.client.read_logs", read_logs)
     monkeypatch.setattr(blocking, "Call", calls)
 
     stream = client.service_logs("web")
     received = [(message.task_id, message.stream, message.data) for message in islice(stream, len(lines))]
-    with pytest.raises(Unavailable, match="incomplete"):
+    with pytest.raises(Unavailable, match="incomplete: node w1"):
         next(stream)
 
     assert received == [("t", "stdout", line) for line in lines]

@@ -99,7 +99,7 @@ def test_a_task_has_the_terminal_and_the_log_that_its_service_asks_for(web: Clus
         logs = ("service", "logs", "--raw", "terminal")
         web.until(lambda: web.pyswarm(*logs).splitlines() == ["on a terminal"], "the log of a terminal")
         output = web.refused("service", "logs", "mute", on=web.leader())
-        assert "configured logging driver does not support reading: none" in output
+        assert "configured logging driver does not support reading" in output
         (replica,) = web.running("terminal")
         events = web.pyswarm("container", "events", "--since", "10m", "--until", "0s", on=replica.host)
         assert f"container start {replica.id}" in events

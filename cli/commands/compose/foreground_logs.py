@@ -5,13 +5,14 @@ from collections.abc import Collection, Sequence
 from typing import Final
 
 from pyswarm.cli.client.control import ControlClient
-from pyswarm.cli.commands.compose.log_names import LogNames, write_log_message
+from pyswarm.cli.commands.compose.log_names import LogNames, write_log_chunks
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.library.projects.running.exits import has_started
 from pyswarm.cli.library.projects.running.foreground import ForegroundOptions
 from pyswarm.cli.library.projects.running.members import Member
 from pyswarm.cli.records import TaskList
 from pyswarm.common.rpc.log_following import follow_logs
+from pyswarm.common.rules.tasks.log_deduplication import chunks_of
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.spec import container_names
 from pyswarm.proto.v1.logs_pb2 import LogOptions
@@ -77,6 +78,6 @@ class ForegroundLogs:
             ):
                 self._active_ids.add(task_id)
                 echo_warnings([message.note] if message.note else [])
-                write_log_message(message, prefix, timestamps=self._options.timestamps, keeps_streams=True)
+                write_log_chunks(chunks_of(message), prefix, timestamps=self._options.timestamps, keeps_streams=True)
         except SwarmError as error:  # the result of the tests does not depend on their log
             echo_warnings([f"failed to read the output of task {task_id}: {error.message}"])

@@ -2,31 +2,33 @@
 
 import os
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 import click
 
+from pyswarm.cli.library.logs import LogOrigin
 from pyswarm.cli.library.projects.running.members import Member, members_of
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.view.logs import prefixed_lines, write_chunks
 from pyswarm.cli.view.services.project_containers import current_task, replica_name, replicas_of
 from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.common.printable import escape_line
-from pyswarm.common.rules.tasks.log_deduplication import chunks_of
 from pyswarm.proto.errors import NotFound
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.states import TaskState
-from pyswarm.proto.v1.logs_pb2 import LogMessage
+from pyswarm.proto.v1.types_pb2 import LogLines
 
 _COLORS: Final = ("cyan", "yellow", "green", "magenta", "blue")
 
 
-def write_log_message(message: LogMessage, prefix: str, *, timestamps: bool, keeps_streams: bool = False) -> None:
+def write_log_chunks(chunks: Iterable[LogLines], prefix: str, *, timestamps: bool, keeps_streams: bool = False) -> None:
     """Compose's `logs` prints both streams to standard output, and its `up` keeps them apart."""
-    for chunk in chunks_of(message):
+    for chunk in chunks:
+        # The lines around a hit have a dash instead of the bar.
+        name = "- ".join(prefix.rsplit("| ", 1)) if chunk.is_context else prefix
         time = f"{rfc3339_micros(chunk.timestamp)} " if timestamps else ""
-        write_chunks([(chunk.stream if keeps_streams else "stdout", prefixed_lines(chunk.data, prefix + time))])
+        write_chunks([(chunk.stream if keeps_streams else "stdout", prefixed_lines(chunk.data, name + time))])
 
 
 class LogNames:
@@ -53,18 +55,36 @@ class LogNames:
         """Return None for a container that is not shown."""
         if (task_id, container) not in self._prefixes:
             task = next((task for task in tasks.tasks if task.id == task_id and task_id not in self._hidden), None)
-            name = self._name(task, container, replica_name(task, tasks)) if task else ""
-            self._width = max(self._width, len(name))
-            text = escape_line(f"{name:<{self._width + 1}} | ")
-            color = self._colors.setdefault(name, _COLORS[len(self._colors) % len(_COLORS)])
-            self._prefixes[task_id, container] = (
-                (click.style(text, color) if self._has_color else text) if name else None
-            )
+            name = self._name(task.service_id, container, replica_name(task, tasks)) if task else ""
+            self._prefixes[task_id, container] = self._styled(name)
         return self._prefixes[task_id, container]
 
-    def _name(self, task: Task, container: str, replica: str) -> str:
+    def prefix_of(self, origin: LogOrigin, stack: str) -> str | None:
+        """Like `prefix`, also for a task or a service that was removed."""
+        if (key := (origin.task_id, origin.container)) not in self._prefixes:
+            replica = str(origin.slot or origin.node_name)
+            member = next((m for m in self.members if m.row.spec.name == origin.service_name), None)
+            if origin.task_id in self._hidden:
+                name = ""
+            elif member is not None:
+                name = self._name(member.row.service.id, origin.container, replica)
+            else:
+                service = origin.service_name.removeprefix(f"{stack}_") or origin.task_id
+                name = "/".join(filter(None, (f"{service}-{replica}", origin.container)))
+            self._prefixes[key] = self._styled(name)
+        return self._prefixes[key]
+
+    def _styled(self, name: str) -> str | None:
+        if not name:
+            return None
+        self._width = max(self._width, len(name))
+        text = escape_line(f"{name:<{self._width + 1}} | ")
+        color = self._colors.setdefault(name, _COLORS[len(self._colors) % len(_COLORS)])
+        return click.style(text, color) if self._has_color else text
+
+    def _name(self, service_id: str, container: str, replica: str) -> str:
         """Containers that are no service of the file, such as `pre_start` steps, are shown with their service."""
-        selected = [member for member in self.members if member.row.service.id == task.service_id]
+        selected = [member for member in self.members if member.row.service.id == service_id]
         row, own = selected[0].row, [member.key for member in selected if container in ("", member.container)]
         is_of_another = not own and any(other.container == container for other in members_of(row.service.stack, [row]))
         if is_of_another or self._only_replica not in ("", replica):

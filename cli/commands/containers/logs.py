@@ -52,8 +52,18 @@ def logs(
 
     def remote(target: str) -> None:
         from pyswarm.cli.commands.services.logs import print_logs
+        from pyswarm.cli.library.logs import LogQuery
 
-        print_logs(settings, target, style, follow=follow, tail=lines, since=start, until=end, until_exit=True)
+        query = LogQuery(
+            name=target,
+            follow=follow and not 0 < end <= now,
+            tail=lines,
+            is_tail_per_task=True,
+            since=start,
+            until=end,
+            until_exit=True,
+        )
+        print_logs(settings, query, style)
 
     on_container_or_task(settings, name, local=lambda: run(print_all()), remote=remote)
 

@@ -36,6 +36,7 @@ _LAZY = {
     "config": Lazy(".stacks.deploy:config", "Print the final Compose file, merged or translated."),
     "deploy": _DEPLOY,
     "plan": Lazy(".stacks.plan:plan", "Show what a deploy would do, and change nothing."),
+    "logs": Lazy(".services.logs:stack_logs", "Fetch the logs of all services of a stack, also after its removal."),
     "history": Lazy(".stacks.releases:history", "List a stack's releases."),
     "diff": Lazy(".stacks.releases:diff", "Compare two releases, or one with what runs."),
     "rollback": Lazy(".stacks.releases:rollback", "Return a stack to an earlier release."),
@@ -56,7 +57,7 @@ stack = CommandGroup(
     "stack",
     lazy=_LAZY,
     headings=[
-        Heading("Commands", "deploy plan ls services ps config backup maintenance rm", more="up down"),
+        Heading("Commands", "deploy plan ls services ps logs config backup maintenance rm", more="up down"),
         Heading("Releases", "history diff rollback promote wait abort lock unlock"),
     ],
     help="Manage stacks: services described in a Compose file.",

@@ -97,7 +97,7 @@ def execute(cluster: Cluster, container: str, script: str) -> str:
 def logs(cluster: Cluster, service: str, *flags: str) -> list[tuple[str, str]]:
     """Return each line's container and text."""
     done = cluster.lab.host("m1").run("sh", "-c", f"pyswarm service logs {' '.join(flags)} {service} 2>&1")
-    lines = (line.partition("|") for line in done.stdout.splitlines())
+    lines = (line.partition("|") for line in done.stdout.splitlines() if not line.startswith("an earlier service"))
     return [(prefix.partition("/")[2].partition(".")[0], text.strip()) for prefix, _, text in lines]
 
 

@@ -99,9 +99,9 @@ def test_a_crash_loop_keeps_its_version_and_files(cluster: Cluster, developer: D
     def assert_kept() -> None:
         lines = developer.ok("service", "logs", "--raw", name).splitlines()
         rows = [line.split()[1] for line in lines if line.startswith("rows ")]
-        # Each start has added one row to those of the start before. The oldest tasks have left the history.
-        assert len(rows) > 2
-        assert rows == ["2" * (len(rows[0]) + later) for later in range(len(rows))]
+        # Each start of the second version has added one row to those of the start before.
+        assert len(rows) > 3
+        assert rows == ["1", *("2" * starts for starts in range(1, len(rows)))]
 
     for version in ("1", "2"):
         write(version)

@@ -11,9 +11,10 @@ from lib.specs.elevated import container
 from lib.specs.workload_spec import PASSWORD, WORKLOAD
 from msgspec.structs import replace
 
+from pyswarm.cli.commands.services.logs import line_prefix
 from pyswarm.cli.flags.service_spec import changed_spec
-from pyswarm.cli.records import TaskList
-from pyswarm.cli.view.logs import LogStyle, origin_of
+from pyswarm.cli.library.logs import LogOrigin
+from pyswarm.cli.view.logs import LogStyle
 from pyswarm.cli.view.services.service_pretty import service_pretty
 from pyswarm.common.rpc.log_order import in_timestamp_order
 from pyswarm.common.specs.masking import masked_spec
@@ -123,8 +124,9 @@ async def test_log_lines_are_ordered_across_containers_and_keep_their_name() -> 
         for name, times in (("app", (3, 4)), ("migrate", (1, 2))):
             yield LogMessage(task_id="t1", container=name, pieces=[LogLines(timestamp=at) for at in times])
 
-    listed = TaskList((a_task(node="w1"),), {}, {"w1": a_node("w1")}, {"web": SERVICE})
-    origins = [origin_of("t1", listed, LogStyle(), each.container) async for each in in_timestamp_order(arriving())]
+    containers = [each.container async for each in in_timestamp_order(arriving())]
+    task = {"task_id": "t1", "task_name": "web.1", "node_name": "w1"}
+    origins = [line_prefix(LogOrigin(container=name, **task), LogStyle(), "|") for name in containers]
     assert origins == ["web.1/migrate.t1@w1    | "] * 2 + ["web.1/app.t1@w1    | "] * 2
 
 

@@ -547,6 +547,30 @@ def test_logs_name_the_task_and_node_of_each_line(pyswarm: Any, web: Any) -> Non
     assert list(web.last_request(logs_pb2.SubscribeLogsRequest).task_ids) == ["task1aaaaaaaaaaaaaaa"]
 
 
+def test_a_search_marks_context_and_reports_gaps_without_failing(pyswarm: Any, web: Any) -> None:
+    from pyswarm.proto.v1.logs_pb2 import LogMessage
+
+    lines = [{"timestamp": 1, "data": b"before", "is_context": True}, {"timestamp": 2, "data": b"a crash"}]
+    web.logs = [
+        LogMessage(plan={"is_tail_total": True}),
+        LogMessage(source={"task_id": "gone", "task_name": "web.7", "node_name": "w9"}),
+        LogMessage(gap={"message": "some lines were rotated away"}),
+        LogMessage(task_id="gone", pieces=lines),
+    ]
+    result = pyswarm.run("service", "logs", "--grep", "crash", "-C", "1", "web")
+    assert result.out == "web.7.gone@w9    - before\nweb.7.gone@w9    | a crash\n"
+    assert (result.status, result.err) == (0, "some lines were rotated away\n")
+
+
+def test_the_lines_of_managers_that_ignore_a_search_are_not_shown_as_hits(pyswarm: Any, web: Any) -> None:
+    from pyswarm.proto.v1.logs_pb2 import LogMessage
+
+    web.logs = [LogMessage(task_id="task1aaaaaaaaaaaaaaa", stream="stdout", data=b"no hit")]
+    for words in (("service", "logs", "--grep=crash"), ("service", "logs", "--release=2"), ("stack", "logs")):
+        result = pyswarm.run(*words, "web")
+        assert (result.status, result.out, "Upgrade all managers" in result.err) == (1, "", True)
+
+
 def test_logs_explain_why_rejected_tasks_have_none(pyswarm: Any, web: Any) -> None:
     web.add(*(a_task(f"r{n}", service="webservice0123456789", state=TaskState.REJECTED, err="no /x") for n in (1, 2)))
     result = pyswarm.run("service", "logs", "web")
