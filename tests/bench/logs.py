@@ -1,10 +1,13 @@
-"""Benchmark the speed and memory use of reading a task's log from another node, at two sizes.
+"""Benchmark the speed and memory use of reading a task's log from another node, and of searching it.
 
-    python tests/bench/logs.py [--mb 100]
+    python tests/bench/logs.py [--mb 100] [--search-mb 1000]
 
 Uses a lab of one manager and one worker. The task writes lines of 100 bytes on the worker, and `pyswarm service logs`
 reads them on the manager: in full, the same amount as a tail, and the time to the first output. Prints a table, and as
 its last line one JSON object. Needs root.
+
+The search is in the log of a removed service, which has one hit in its middle. Its whole time, and the time to its
+first line, are compared with `grep -F` on the same files in the same run. An empty time range gives the fixed cost.
 """
 
 import argparse
@@ -12,6 +15,7 @@ import json
 import os
 import sys
 from pathlib import Path
+from statistics import median
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
@@ -20,15 +24,19 @@ from lib.labs.startup import formed_lab
 from pyswarm.deploy.lab import demo
 from pyswarm.deploy.lab.lab import Lab
 from pyswarm.deploy.lab.machine import LabHost
+from pyswarm.proto.paths import NodePaths
 
 TARGET_MB_PER_S = 50
 LINE = "x" * 99
+ACCESS_LINE = "10.0.3.17 - - GET /api/orders/48213/items.json HTTP/1.1 200 5123 Mozilla/5.0 request_id=9f2c41d7e6b0"
+NEEDLE = "ConnectionRefusedError"
+SEARCH_ROUNDS = 5
 TIMEOUT_SECONDS = 600.0
 
 READ = """
 import json, resource, subprocess, sys, time
 began = time.monotonic()
-reader = subprocess.Popen(["pyswarm", "service", "logs", *sys.argv[1:]], stdout=subprocess.PIPE)
+reader = subprocess.Popen(sys.argv[1:], stdout=subprocess.PIPE)
 size, first = 0, None
 while data := reader.stdout.read1(1 << 20):
     first = first or time.monotonic() - began
@@ -55,17 +63,17 @@ def usage(host: LabHost, daemon: str) -> tuple[float, float]:
     return float(peak), float(cpu)
 
 
-def read(lab: Lab, *words: str) -> dict[str, float]:
-    done = lab.host("m1").run(sys.executable, "-c", READ, *words, timeout_seconds=TIMEOUT_SECONDS)
+def timed(host: LabHost, *words: str) -> dict[str, float]:
+    done = host.run(sys.executable, "-c", READ, *words, timeout_seconds=TIMEOUT_SECONDS)
     return dict(json.loads(done.stdout))
 
 
-def write(lab: Lab, image: str, name: str, lines: int) -> None:
+def write(lab: Lab, image: str, name: str, script: str) -> None:
     """Have a task on the worker write its log, and wait until it has ended."""
     lab.manager_command(
         "service", "create", "-d", "--name", name, "--constraint", "node.role==worker",
         "--restart-condition", "none", "--log-opt", "max-size=-1",
-        "--entrypoint", "/bin/sh", image, "-c", f"yes {LINE} | head -n {lines}",
+        "--entrypoint", "/bin/sh", image, "-c", script,
         timeout_seconds=TIMEOUT_SECONDS,
     )  # fmt: skip
     lab.wait_until(
@@ -86,10 +94,10 @@ def measure(lab: Lab, megabytes: int) -> dict[str, float]:
     print("speed from the first byte on; memory and processor time of each process on the way")
     for size in (megabytes // 5, megabytes):
         name, lines = f"log{size}", size * 10_000
-        write(lab, image, name, lines)
+        write(lab, image, name, f"yes {LINE} | head -n {lines}")
         for what, words in (("all", ()), ("tail", ("--tail", str(lines)))):
             before = {key: usage(*daemon)[1] for key, daemon in daemons.items()}
-            result = read(lab, "--raw", *words, name)
+            result = timed(lab.host("m1"), "pyswarm", "service", "logs", "--raw", *words, name)
             assert result["bytes"] == lines * 100, result
             after = {key: usage(*daemon) for key, daemon in daemons.items()}
             speed = size / (result["seconds"] - result["first"])
@@ -108,14 +116,49 @@ def measure(lab: Lab, megabytes: int) -> dict[str, float]:
     return figures
 
 
+def measure_search(lab: Lab, megabytes: int) -> dict[str, float]:
+    half = f"yes {ACCESS_LINE} | head -n {megabytes * 10**6 // (len(ACCESS_LINE) + 1) // 2}"
+    write(lab, demo.push_web_image(lab, "1"), "haystack", f"{half}; echo {NEEDLE}; {half}")
+    lab.manager_command("service", "rm", "haystack")
+    worker = lab.host("w1")
+    files = f"{NodePaths(worker.state).log_archive}/*/*.stdout"
+    grep = ("sh", "-c", f"exec grep --line-buffered -hsF {NEEDLE} {files}")
+    lab.wait_until(lambda: worker.run(*grep, check=False).returncode == 0, "the log to be archived")
+
+    search = ("pyswarm", "service", "logs", "--raw", "--grep", NEEDLE, "haystack")
+    runs: dict[str, list[dict[str, float]]] = {"grep": [], "search": [], "fixed": []}
+    for _ in range(SEARCH_ROUNDS):
+        runs["grep"].append(timed(worker, *grep))
+        runs["search"].append(timed(lab.host("m1"), *search))
+        runs["fixed"].append(timed(lab.host("m1"), *search, "--until", "1"))
+    assert all(run["bytes"] == len(NEEDLE) + 1 for run in (*runs["grep"], *runs["search"])), runs
+
+    seconds = {name: median(run["seconds"] for run in results) for name, results in runs.items()}
+    first = {name: median(run["first"] for run in runs[name]) for name in ("grep", "search")}
+    figures = {
+        "grep_seconds": seconds["grep"],
+        "search_seconds": seconds["search"],
+        "search_fixed_seconds": seconds["fixed"],
+        "search_speed_to_grep": seconds["grep"] / seconds["search"],
+        "scan_speed_to_grep": seconds["grep"] / max(seconds["search"] - seconds["fixed"], 0.001),
+        "search_first_line_seconds": first["search"],
+        "first_line_time_to_grep": first["search"] / first["grep"],
+    }
+    print(f"search in {megabytes} MB; the aims are half of grep's speed, and a first line within 1 s among 1 GB")
+    for name, value in figures.items():
+        print(f"{name:>26}: {value:.2f}", flush=True)
+    return {name: round(value, 3) for name, value in figures.items()}
+
+
 def main() -> None:
     options = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     options.add_argument("--mb", type=int, default=100, help="the larger of the two logs (100)")
+    options.add_argument("--search-mb", type=int, default=1000, help="the log to search; the disk needs 20 times that")
     chosen = options.parse_args()
     if os.geteuid() != 0:
         raise SystemExit("logs: needs root: the lab makes namespaces, mounts and cgroups")
     with formed_lab(managers=1, workers=1) as lab:
-        figures = measure(lab, chosen.mb)
+        figures = measure(lab, chosen.mb) | measure_search(lab, chosen.search_mb)
     print(json.dumps(figures))
 
 

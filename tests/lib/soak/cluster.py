@@ -24,6 +24,7 @@ from lib.soak import probe
 from lib.soak.clock import SteppedClock
 from lib.soak.profiles import Profile
 from lib.soak.removed_fixes import REMOVED_FIXES, edit_sources
+from lib.soak.rules import LOG_ARCHIVE_MIB
 
 from pyswarm.deploy.lab.fork_server import ForkServer
 from pyswarm.deploy.lab.lab import Lab
@@ -37,6 +38,7 @@ _POOL_BYTES = 2 << 30
 
 _CONFIG = f"""registry-mirrors = ["http://{REGISTRY}"]
 raft.election-seconds = [2.0, 4.0]
+logs.archive-size = "{LOG_ARCHIVE_MIB}m"
 """
 """The long election timeout keeps one leader although five hosts share two busy cores."""
 

@@ -5,6 +5,8 @@ from fnmatch import fnmatchcase
 from lib.soak.verdict import Reading, Rule
 
 KIB, MIB = 1 << 10, 1 << 20
+LOG_ARCHIVE_MIB = 4
+"""The hosts' `logs.archive-size`. The workload `logs` leaves more than that behind in every cycle."""
 
 
 def _records(subject: str, count: int, reason: str) -> tuple[tuple[str, str, Rule], ...]:
@@ -29,6 +31,8 @@ _RULES: tuple[tuple[str, str, Rule], ...] = (
     *_records("store/removed_user", 1000, "removed users"),
     ("runtime/removed-volumes", "entries", Rule(bound=2000, reason="markers of removed volumes")),
     ("runtime/restic-cache", "entries", Rule(bound=1000, reason="three times 256 directories, which stay when empty")),
+    ("runtime/log-archive", "bytes", Rule(bound=LOG_ARCHIVE_MIB * MIB + 256 * KIB, reason="logs.archive-size")),
+    ("runtime/log-archive", "entries", Rule(bound=LOG_ARCHIVE_MIB * 256, reason="each counts as at least 4 KiB")),
     ("worker/tasks", "bytes", Rule(bound=5 * MIB, reason="compacted at 4 MiB of garbage")),
     ("worker/networks.log", "bytes", Rule(bound=512 * KIB, reason="compacted at 256 KiB of garbage")),
     ("worker/network.json", "bytes", Rule(bound=2 * MIB, reason="compacted at 10,000 lines")),

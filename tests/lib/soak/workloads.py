@@ -225,6 +225,14 @@ def chatter(cycle: Cycle) -> None:
     with cycle.journal.attempt("log bursts", len(cluster.lab.hosts)):
         cluster.admin("service", "exec", "--all", RESIDENT, "sh", "-c", f"{_CHATTER} > /proc/1/fd/1")
         assert "access log" in cluster.admin("service", "logs", "--tail=100", RESIDENT)
+    with cycle.journal.attempt("logs"):
+        name, script = f"noisy{cycle.number}", f"{_CHATTER}; echo the last line of cycle {cycle.number}"
+        job = ("--mode=replicated-job", "--replicas=3", f"--constraint=node.hostname=={cycle.host}")
+        cluster.admin("service", "create", "-q", f"--name={name}", *job, BUSYBOX, "sh", "-c", script)
+        cluster.admin("service", "rm", name)
+        search = ("service", "logs", "--raw", "--grep=last line", name)
+        # Only one of the three logs fits.
+        cluster.until(lambda: len(cluster.admin(*search).splitlines()) == 1, "the archive to keep its bound")
     for arguments in (("metrics",), ("why", RESIDENT), ("system", "df"), ("audit",)):
         with cycle.journal.attempt("queries"):
             cluster.admin(*arguments)

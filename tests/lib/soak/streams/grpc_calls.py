@@ -17,6 +17,9 @@ from lib.soak.streams.world import OPERATION, VISITOR, Fields, StreamsWorld, hal
 
 EXCEPTIONS = {
     "LogBroker.PublishLogs": "only the agent of a task can make it; abandoned with each Logs.SubscribeLogs",
+    "LogBroker.HandOverLogs": "made once, by a node that goes",
+    "NodeLogs.ExportLogs": "made once, by a node that goes",
+    "NodeLogs.ImportLogs": "made once for each node that goes",
     "RelayAgent.ReceiveInput": "only the agent of a task can make it; abandoned with each Relay.Open",
     "RelayAgent.SendOutput": "only the agent of a task can make it; abandoned with each Relay.Open",
     "VolumePeer.ReadVolume": "served only during a move; it passes on VolumeData.ExportVolume, which is abandoned",
@@ -148,6 +151,7 @@ def _has_data(response: Any) -> bool:
 add("Runtime.WatchContainers", "runtime")
 add("Runtime.WatchEvents", "runtime", lambda _: {"since": 1.0})
 add("Runtime.ReadLogs", "runtime", lambda w: {"id": w.task_id, "joined": True, **_FOLLOW})
+add("NodeLogs.SearchLogs", "runtime", lambda w: {"selection": {"task_ids": [w.task_id]}, "options": {"tail": -1}})
 add("Runtime.ReadFiles", "runtime", lambda w: {"id": w.task_id, "path": LARGE_FILE})
 add("Runtime.WriteFiles", "runtime", lambda w: [{"id": w.task_id, "path": "/"}, *_upload()], until=None)
 add("Runtime.ReadKeptFiles", "runtime", lambda w: w.kept_files)
