@@ -163,6 +163,8 @@ class ServiceCheck(Struct, frozen=True, omit_defaults=True, gc=False):
     accepts_paused_update: bool = False
     is_looping: bool = False
     awaits_monitor: bool = False
+    was_rolled_back: bool = False
+    """The managers have rolled the service back since, and a change by hand has then replaced its update status."""
 
 
 class DataStep(StrEnum):

@@ -17,6 +17,7 @@ from pyswarm.manager.core.operations.defaults import with_defaults
 from pyswarm.manager.core.operations.renewals import with_counters_of
 from pyswarm.manager.core.operations.stack_payloads import restore_payloads
 from pyswarm.manager.core.operations.stacks import StackChange, StackEdit
+from pyswarm.manager.core.releases.checks import ROLLBACK_STATES
 from pyswarm.manager.core.releases.deployed_specs import deployed_spec
 from pyswarm.manager.core.releases.hand_changes import hand_changes_of
 from pyswarm.manager.core.releases.history import replaced_since
@@ -31,8 +32,6 @@ from pyswarm.proto.model.spec import (
     mounts_of,
 )
 from pyswarm.proto.model.states import TaskState, UpdateState
-
-_ROLLBACK_STATES = (UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_PAUSED, UpdateState.ROLLBACK_COMPLETED)
 
 
 def with_former_state(
@@ -132,7 +131,7 @@ def without_skipped_steps(
 
 
 def is_rolled_back(service: Service) -> bool:
-    return service.update_status.state in _ROLLBACK_STATES
+    return service.update_status.state in ROLLBACK_STATES
 
 
 def is_running(snapshot: Snapshot, service: Service | None) -> bool:

@@ -8,6 +8,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.common.rules.convergence.deadline import Clocks, evaluate_together
+from pyswarm.common.rules.convergence.failures import logs_remedy, update_since_request
 from pyswarm.common.rules.convergence.model import Convergence, Goal, Observation, ServiceProgress, Timers
 from pyswarm.common.rules.convergence.service_state import ServiceState, repair_round, state_of
 from pyswarm.common.rules.convergence.watch import Watch
@@ -24,6 +25,8 @@ from pyswarm.proto.model.states import TaskState, UpdateState
 
 _TIMEOUT_MARGIN_SECONDS: Final = 2.0
 """A watch ends this long before the timeout, because a task that is only being watched has not failed."""
+
+ROLLBACK_STATES: Final = (UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_PAUSED, UpdateState.ROLLBACK_COMPLETED)
 
 Stopwatches = Mapping[str, tuple[Timers, Clocks | None]]
 """How long each service has stalled, by id. Only the leader's memory has them: a new leader starts them again."""
@@ -103,6 +106,14 @@ def check_of(snapshot: Snapshot, service_id: str, name: str, state: ServiceState
     )
 
 
+def rollback_failure(snapshot: Snapshot, check: ServiceCheck) -> ReleaseFailure | None:
+    """Return a failure if the managers have begun to roll a service back since the release wrote it."""
+    service, goal = snapshot.service(check.service_id), Goal(check.service_id, check.name, baseline=check.update_status)
+    if check.was_rolled_back or (service is not None and update_since_request(service, goal) in ROLLBACK_STATES):
+        return ReleaseFailure(check.name, "the update failed and was rolled back", logs_remedy(check.name), check.since)
+    return None
+
+
 def judge(
     snapshot: Snapshot,
     rollout: Rollout,
@@ -116,6 +127,8 @@ def judge(
     """Judge one round of checks after the other, up to the first that has not passed."""
     passed: tuple[ServiceProgress, ...] = ()
     for checks in filter(None, _rounds(rollout.checks, specs, undoable)):
+        if hidden := next((check for check in checks if check.was_rolled_back), None):
+            return Judgement(progress=passed, stopwatches=stopwatches, failure=rollback_failure(snapshot, hidden))
         if retries := tuple(check for check in checks if check.is_looping):
             return Judgement(progress=passed, stopwatches=stopwatches, retries=retries)
 

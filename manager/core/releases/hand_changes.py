@@ -10,12 +10,13 @@ from pyswarm.common.specs.differences import changed_fields
 from pyswarm.common.specs.storage.image_mounts import service_without_seeds, with_converted_copies
 from pyswarm.manager.core.operations.renewals import with_counters_of
 from pyswarm.manager.core.references.proxy_network import as_requested
+from pyswarm.manager.core.releases.checks import rollback_failure
 from pyswarm.manager.core.releases.deployed_specs import comparable_spec, deployed_spec
 from pyswarm.manager.core.releases.history import with_status
 from pyswarm.manager.store.changes import Change, Create, Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import HandChange, Service
-from pyswarm.proto.model.releases import ChangedService, Release, Stack, release_id
+from pyswarm.proto.model.releases import ChangedService, Release, ServiceCheck, Stack, release_id
 from pyswarm.proto.model.spec import ServiceSpec, mounts_of
 
 HAND_CHANGES_MAX: Final = 50
@@ -54,6 +55,12 @@ def with_hand_changes(snapshot: Snapshot, plan: Plan, *, user: str, now: float) 
             newest = stack.history[-1]
             entries = (*newest.changed_by_hand, entry)[-HISTORY_ENTRIES_MAX:]
             stacks[stack.id] = with_status(stack, newest.number, changed_by_hand=entries)
+
+    for change in plan.changes:
+        if isinstance(change, Update) and isinstance(service := change.object, Service):
+            stack = stacks.get(service.stack) or snapshot.stack(service.stack)
+            if stack is not None and (with_rollback := _with_noted_rollback(snapshot, stack, service.id)) != stack:
+                stacks[stack.id] = with_rollback
 
     return replace(plan, changes=(*map(noted, plan.changes), *map(Update, stacks.values())))
 
@@ -115,3 +122,19 @@ def _changes_for_history(snapshot: Snapshot, changes: Sequence[Change]) -> Itera
                 stack = snapshot.stack(new.stack)
                 if stack is not None and stack.is_releasing and (fields := fields_changed(old.spec, new.spec)):
                     yield new, fields[:HAND_CHANGES_MAX]
+
+
+def _with_noted_rollback(snapshot: Snapshot, stack: Stack, service_id: str) -> Stack:
+    """A change replaces the update status, from which an unfinished release would learn that its update has failed."""
+    if stack.rollout is None or stack.baseline is None:
+        return stack
+
+    def noted(check: ServiceCheck) -> ServiceCheck:
+        has_failed = check.service_id == service_id and rollback_failure(snapshot, check) is not None
+        return replace(check, was_rolled_back=True) if has_failed else check
+
+    return replace(
+        stack,
+        rollout=replace(stack.rollout, checks=tuple(map(noted, stack.rollout.checks))),
+        baseline=replace(stack.baseline, unverified=tuple(map(noted, stack.baseline.unverified))),
+    )

@@ -24,7 +24,7 @@ from pyswarm.manager.core.releases.baseline import (
     with_former_state,
     without_skipped_steps,
 )
-from pyswarm.manager.core.releases.checks import check_of, states_of
+from pyswarm.manager.core.releases.checks import check_of, rollback_failure, states_of
 from pyswarm.manager.core.releases.deployed_specs import deployed_spec
 from pyswarm.manager.core.releases.folders import (
     FolderAnswers,
@@ -363,10 +363,8 @@ def _with_failure_of_rollback(snapshot: Snapshot, stack: Stack) -> Stack:
     """Note that the managers have taken back a part of a superseded rollback, before a stage overwrites the sign."""
     assert stack.baseline is not None
     for check in _unverified_checks(snapshot, stack.baseline):
-        service = snapshot.service(check.service_id)
-        if service is not None and is_rolled_back(service) and service.update_status != check.update_status:
-            reason = "the update failed and was rolled back"
-            return fail_superseded_rollback(stack, ReleaseFailure(check.name, reason, since=check.since))
+        if (failure := rollback_failure(snapshot, check)) is not None:
+            return fail_superseded_rollback(stack, failure)
     return stack
 
 
@@ -406,7 +404,9 @@ def _working_services(stack: Stack, states: dict[str, ServiceState]) -> tuple[st
         returning |= {former.name for former in stack.baseline.services}
     if stack.rollout is not None:
         # This one may itself have superseded the rollback.
-        returning |= {name for name in stack.rollout.working if name in states and states[name].has_unfinished_update}
+        unfinished = {name for name, state in states.items() if state.has_unfinished_update}
+        unverified = {check.name for check in stack.baseline.unverified} if stack.baseline is not None else set()
+        returning |= (unfinished | unverified).intersection(stack.rollout.working)
     return tuple(name for name, state in states.items() if name in returning or _is_worth_restoring(state))
 
 

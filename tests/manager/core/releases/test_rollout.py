@@ -470,3 +470,13 @@ def test_a_later_stage_waits_for_a_step_that_has_begun_only_after_it_was_superse
     assert world.finish().phase == phase
     world.run_for(60)
     assert world.snapshot.task(task.id).state is TaskState.COMPLETE
+
+
+def test_a_change_by_hand_does_not_hide_that_the_managers_have_rolled_a_service_back(world):
+    world.crash_after["web:2"] = 2.0
+    world.submit(project(db=1, migrate=1, web=2))
+    while "web:2" in world.images():
+        world.run_for(1)
+    world.change_by_hand(with_container(world.service("shop_web").spec, env=("POOL=50",)))
+    status = world.finish()
+    assert (status.phase, status.failure.service) == ("undone", "shop_web")
