@@ -118,7 +118,7 @@ _SHORTCUTS: Mapping[str, Lazy] = {
 
 _HEADINGS = (
     Heading("Everyday commands", "up down ps logs exec why dashboard init join"),
-    Heading("Applications", "compose stack service route volume data network secret", more="config proxy"),
+    Heading("Applications", "compose stack service route volume network secret", more="config data proxy"),
     Heading(
         "Containers and images",
         "run build container image",

@@ -16,6 +16,7 @@ from pyswarm.proto.model.spec import ConfigSpec, SecretSpec, ServiceSpec
 from pyswarm.proto.v1.control_pb2 import ServiceStatus
 
 if TYPE_CHECKING:
+    from pyswarm.proto.model.copies import CopyRequest
     from pyswarm.proto.model.releases import ReleaseOptions
 
 
@@ -105,6 +106,7 @@ class StackDeploy(Struct, frozen=True):
     unchanged_since: int = 0
     joined_names: frozenset[str] = frozenset()
     options: "ReleaseOptions | None" = None
+    copy: "CopyRequest | None" = None
 
     @property
     def renewed_services(self) -> frozenset[str]:

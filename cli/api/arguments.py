@@ -9,8 +9,8 @@ from pyswarm.proto.errors import Option, SwarmError
 
 FilePath = str | os.PathLike[str]
 
-_LIST_ARGUMENTS: Final = {"--profile": "profiles", "--env-file": "env_files"}
-_SWITCHES: Final = ("--force", "--recursive", "--remove-orphans", "--take-over")
+_LIST_ARGUMENTS: Final = {"--profile": "profiles", "--env-file": "env_files", "--allow": "allow"}
+_SWITCHES: Final = ("--force", "--recursive", "--rehearse", "--remove-orphans", "--take-over")
 
 
 @contextmanager

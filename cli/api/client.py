@@ -101,6 +101,9 @@ class Client(StackClient, BackupClient, OnCallClient, ResourceClient):
         prefer_local: bool | None = None,
         discard_writes: bool = False,
         overwrite_hand_changes: bool = False,
+        rehearse: bool = False,
+        data_from: str | None = None,
+        allow: Sequence[str] = (),
         wait: bool = True,
         timeout: float | None = None,
     ) -> UpResult:
@@ -117,14 +120,21 @@ class Client(StackClient, BackupClient, OnCallClient, ResourceClient):
             prefer_local=prefer_local,
             discard_writes=discard_writes,
             overwrite_hand_changes=overwrite_hand_changes,
+            rehearse=rehearse,
         )
         if pull not in (None, "always", "missing", "never"):
             raise InvalidArgument("invalid value for pull", remedy='Pass "always", "missing" or "never", or omit it.')
+        require_strings(allow, 'allow=["outbound"]')
+        if data_from == "":  # with an unset variable, the preview would not be isolated
+            raise InvalidArgument("data_from must not be empty", remedy="Name a stack, or omit it.")
         if timeout is not None and not timeout > 0:
             raise InvalidArgument(f"the timeout must be positive, not {timeout}", remedy="Omit it for no limit.")
         loaded = load(project, more_files, name=name, services=services, profiles=profiles, env_files=env_files)
         options = UpOptions(
             services=services,
+            rehearse=rehearse,
+            data_from=data_from or "",
+            allowed=allow,
             build=build,
             pull=pull or "",
             take_over=take_over,

@@ -200,4 +200,5 @@ def _apply_request(deploy: StackDeploy) -> control_pb2.ApplyStackRequest:
         has_port_labels=any(previous_release.managers_ignore_port_labels(spec.labels) for spec in deploy.services),
         joined_names=sorted(deploy.joined_names),
         options=_options_message(deploy.options),
+        copy=None if deploy.copy is None else to_message(deploy.copy, control_pb2.CopyRequest),
     )

@@ -4,6 +4,7 @@ from pyswarm.manager.api.feature import Feature
 from pyswarm.manager.features.alerts.feature import alerts
 from pyswarm.manager.features.autoscaling.feature import autoscaling
 from pyswarm.manager.features.backups.feature import backups
+from pyswarm.manager.features.copies.feature import copies
 from pyswarm.manager.features.metrics.counters import ManagerCounters
 from pyswarm.manager.features.metrics.feature import metrics, metrics_servicer
 from pyswarm.manager.features.parts import ManagerParts
@@ -23,6 +24,7 @@ def all_features(parts: ManagerParts) -> tuple[Feature, ...]:
     counters = ManagerCounters(parts.store, parts.failure_log, parts.request_counts)
     scraper = metrics_servicer(parts, counters)
     others = (
+        copies(parts),
         routes(parts),
         volumes(parts, pools),
         backups(parts),

@@ -15,6 +15,7 @@ from pyswarm.common.rules.tasks.member_groups import member_key
 from pyswarm.common.specs.storage.volume_options import VOLUMES_OF_LABEL, is_named_volume
 from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.manager.store.interning import intern_spec, intern_template
+from pyswarm.proto.model.copies import StackCopy
 from pyswarm.proto.model.data_locations import DataLocation, StorageKind
 from pyswarm.proto.model.notifications import Destination, Incident, Silence
 from pyswarm.proto.model.object_union import Object
@@ -58,6 +59,7 @@ Kind = Literal[
     "attachment",
     "image",
     "user",
+    "copy",
     "scale",
     "target",
     "volume",
@@ -430,6 +432,7 @@ KINDS: Final[tuple[StoredKind, ...]] = (
         name_of=_spec_name,
         multi_indexes=(MultiIndex("digest", _credential_digests), MultiIndex("stack", _restricted_stacks)),
     ),
+    StoredKind("copy", StackCopy, since=8),
     StoredKind("scale", Scale),
     StoredKind("target", BackupTarget),
     StoredKind(

@@ -3,6 +3,7 @@
 It is apart from objects.py because it imports the records of every feature, which would slow the CLI's startup.
 """
 
+from pyswarm.proto.model.copies import StackCopy
 from pyswarm.proto.model.data_locations import DataLocation
 from pyswarm.proto.model.notifications import Destination, Incident, Silence
 from pyswarm.proto.model.objects import (
@@ -36,6 +37,7 @@ Object = (
     | Config
     | Stack
     | Release
+    | StackCopy
     | VolumeHome
     | FolderHome
     | DataLocation

@@ -39,6 +39,9 @@ async def answer_storage_query(runtime: Any, query: bytes) -> bytes:
     operation = pb.NodeStorageQuery.FromString(query)
     if operation.remove_volume or operation.retire_volume:
         return (await _remove_volume(stub, volume_jobs_pb2_grpc.VolumeDataStub(runtime), operation)).SerializeToString()
+    if operation.remove_kept_files_of:
+        await _remove_kept_files(stub, operation.remove_kept_files_of)
+        return pb.NodeStorageAnswer(is_removed=True).SerializeToString()
     if operation.HasField("folder"):
         status = await volume_jobs_pb2_grpc.VolumeDataStub(runtime).QueryFolder(operation.folder)
         return pb.NodeStorageAnswer(folder=status).SerializeToString()
@@ -124,6 +127,13 @@ async def _kept_files(stub: "runtime_pb2_grpc.RuntimeAsyncStub") -> KeptFileSets
     return await stub.ListKeptFiles(runtime_pb2.ListKeptFilesRequest())
 
 
+async def _remove_kept_files(stub: "runtime_pb2_grpc.RuntimeAsyncStub", stack: str) -> None:
+    for kept in (await _kept_files(stub)).sets:
+        if kept.stack == stack:
+            with suppress(NotFound):
+                await stub.RemoveKeptFiles(runtime_pb2.KeptFilesRequest(id=kept.id, stack=stack, service=kept.service))
+
+
 async def _remove_volume(
     stub: "runtime_pb2_grpc.RuntimeAsyncStub",
     data: "volume_jobs_pb2_grpc.VolumeDataAsyncStub",
@@ -148,7 +158,7 @@ async def _remove_volume(
                 remedy=f"`pyswarm volume inspect {name}` on its node names the container.",
             )
         return pb.NodeStorageAnswer(has_task_containers=True)
-    if volume.name and is_folder_volume(name, stack=query.required_stack):
+    if volume.name and is_folder_volume(name, stack=query.required_stack) and not query.deletes_folder:
         return await _retire_volume(stub, data, query, volume)
     with suppress(NotFound):  # the runtime still records that the volume's data is no longer expected
         await stub.RemoveVolume(runtime_pb2.RemoveVolumeRequest(name=name))

@@ -36,6 +36,7 @@ from pyswarm.cli.library.up.plan import UpOptions
 from pyswarm.cli.library.up.result import UpResult, result_json
 from pyswarm.cli.settings import Settings
 from pyswarm.common.module_table import load_entry
+from pyswarm.proto.model.copies import Allow, rehearsal_name
 
 if TYPE_CHECKING:
     from pyswarm.cli.commands.compose.foreground import ForegroundRun
@@ -85,6 +86,16 @@ if TYPE_CHECKING:
 )
 @click.option("--no-backups", is_flag=True, help="Leave the volumes out of the default backups, as for a preview")
 @click.option("--take-over", is_flag=True, help="Replace another project's services even if that detaches their data")
+@option_group("Copies of the data")
+@click.option("--rehearse", is_flag=True, help="Try the release on an isolated copy of the data, and change nothing")
+@click.option("--data-from", metavar="STACK", help="With --name: deploy an isolated preview on a copy of STACK's data")
+@click.option(
+    "--allow",
+    "allowed",
+    multiple=True,
+    type=click.Choice([each.value for each in Allow]),
+    help="Make an exception to the copy's isolation",
+)
 @option_group("Running tests")
 @foreground_options
 @option_group(OTHER_OPTIONS)
@@ -111,6 +122,7 @@ def up(
     overwrite_hand_changes: bool,
     remove_orphans: bool | None,
     pull: str | None,
+    data_from: str | None,
     scale: Sequence[str],
     detach: bool,  # noqa: ARG001 - accepted because Compose's users type it
     wait_timeout: float,
@@ -124,6 +136,10 @@ def up(
     for pair in (("build", "no_build"), ("force_recreate", "no_recreate"), ("no_recreate", "renew_anon_volumes")):
         if all(flags[name] for name in pair):
             raise click.UsageError("--{} and --{} cannot be combined".format(*pair).replace("_", "-"))
+    if data_from == "":  # with an unset shell variable, the preview would not be isolated
+        raise click.UsageError("--data-from needs the name of a stack")
+    if flags["rehearse"] and foreground_options.is_enabled:
+        raise click.UsageError("--rehearse cannot be combined with --exit-code-from or --abort-on-container-exit")
 
     project = load_project(replace(project_options, services=flags["services"]))
     project = with_scale(project, scale)
@@ -135,6 +151,7 @@ def up(
         reverts_hand_changes=overwrite_hand_changes or yes,
         accepts_moves=yes or empty_data,
         pull=pull or "",
+        data_from=data_from or "",
         wait_seconds=wait_timeout,
         **flags,
     )
@@ -174,11 +191,15 @@ def ask_and_run(
 ) -> UpResult:
     """Questions are asked between two runs of the event loop. The plan is then made again, with the answers."""
     previous: Summary | None = None
+    stack = rehearsal_name(project.name) if options.rehearse else project.name
+    advice = f"The managers finish the release, or undo it. `pyswarm stack abort {stack}` undoes it now."
+    if options.rehearse:
+        advice = f"The managers finish the rehearsal, and remove its copy. `pyswarm stack rm {stack}` ends it now."
     while True:
         result = run_and_follow(
             attempt_up(settings, project, options, display, previous=previous, foreground=foreground),
-            status_command=f"pyswarm stack wait {project.name}",
-            advice=f"The managers finish the release, or undo it. `pyswarm stack abort {project.name}` undoes it now.",
+            status_command=f"pyswarm stack wait {stack}",
+            advice=advice,
         )
         if isinstance(result, UpResult):
             echo_result(result)

@@ -8,7 +8,7 @@ from pyswarm.cli.library.projects.images import RunBuild
 from pyswarm.cli.library.projects.summary_output import summary_text
 from pyswarm.cli.library.up.plan import ProjectPlan
 from pyswarm.cli.library.up.progress import UpProgress
-from pyswarm.cli.library.up.result import UpResult
+from pyswarm.cli.library.up.result import Rehearsal, UpResult
 from pyswarm.cli.progress.build_display import show_build
 from pyswarm.cli.view.services.routes import RouteOverview
 from pyswarm.common.printable import escape_line
@@ -27,6 +27,8 @@ class UpDisplay(TerminalProgress, UpProgress):
 
         self._shown_plan = text
         click.echo(text)
+        if (copy := plan.deploy.copy) is not None:
+            click.echo(escape_line(f"The stack is isolated, and runs on a copy of the data of stack {copy.source}."))
 
     async def build(self, name: str, run: RunBuild, *, ships_files: bool) -> RemoteBuildResult:
         return await show_build("quiet" if ships_files or self.is_quiet else "auto", name, run)
@@ -37,6 +39,9 @@ class UpDisplay(TerminalProgress, UpProgress):
 
 def echo_result(result: UpResult) -> None:
     """Print the state of a stack that was deployed, and its URLs."""
+    if result.rehearsal is not None:
+        _echo_rehearsal(result, result.rehearsal)
+        return
     if result.error is not None or result.status in ("planned", "exited"):
         return
 
@@ -49,6 +54,15 @@ def echo_result(result: UpResult) -> None:
         echo_route_lines(result.routes, quiet=False)
     if result.public_address:
         click.echo(f"The cluster's public address is {result.public_address}.")
+
+
+def _echo_rehearsal(result: UpResult, rehearsal: Rehearsal) -> None:
+    steps = [f"{step.service} took {step.seconds:.1f} s" for step in rehearsal.steps]
+    outcome = "was up" if result.error is None else "failed"
+    times = [f"Copying the data took {rehearsal.copy_seconds:.1f} s", *steps]
+    click.echo(escape_line(f"{', '.join(times)}, and the release {outcome} after {rehearsal.release_seconds:.1f} s."))
+    if result.error is None:
+        click.echo(f"The rehearsal has succeeded. Stack {result.summary.stack} was not changed.")
 
 
 def _state_text(result: UpResult) -> str:

@@ -86,7 +86,44 @@ def diff(settings: Settings, name: str, old: int | None, new: int | None) -> Non
 def rollback(
     settings: Settings, to: int | None, with_data: bool, dry_run: bool, yes: bool, detach: bool, quiet: bool, name: str
 ) -> None:
-    async def roll_back(submit: Callable[[ControlClient], Awaitable[StackResult]]) -> None:
+    if with_data:
+        roll_back_with_data(settings, name, to=to or 0, dry_run=dry_run, yes=yes, detach=detach, quiet=quiet)
+    elif dry_run:
+        plan = query_with(connect(settings), lambda client: releases.plan_rollback(client, name, to=to or 0))
+        echo_stack_plan(plan.planned)
+    else:
+        _roll_back(settings, name, partial(releases.roll_back, stack=name, to=to or 0), detach=detach, quiet=quiet)
+
+
+def roll_back_with_data(
+    settings: Settings,
+    name: str,
+    *,
+    to: int = 0,
+    point_id: str = "",
+    dry_run: bool,
+    yes: bool,
+    detach: bool,
+    quiet: bool = False,
+) -> None:
+    plan = query_with(connect(settings), lambda client: plan_data_rollback(client, name, to=to, point_id=point_id))
+    notices.warn_each(plan.warnings if dry_run else plan.uncovered)
+    if dry_run:
+        click.echo("\n".join((escape_line(plan.effect), *plan.details)))
+    else:
+        confirm(plan.effect, yes=yes)
+        _roll_back(settings, name, plan.apply, detach=detach, quiet=quiet)
+
+
+def _roll_back(
+    settings: Settings,
+    name: str,
+    submit: Callable[[ControlClient], Awaitable[StackResult]],
+    *,
+    detach: bool,
+    quiet: bool,
+) -> None:
+    async def roll_back() -> None:
         async with connect(settings) as client:
             services = [] if detach else [row.service for row in await client.services(stack=name)]
             async with warning_about_kept_files(client, services):
@@ -96,20 +133,7 @@ def rollback(
                     async with background_wait():
                         await follow_release(client, name, result, TerminalProgress(quiet=quiet))
 
-    status_command = f"pyswarm stack wait {name}"
-    if with_data:
-        data_plan = query_with(connect(settings), lambda client: plan_data_rollback(client, name, to=to or 0))
-        notices.warn_each(data_plan.warnings if dry_run else data_plan.uncovered)
-        if dry_run:
-            click.echo("\n".join((escape_line(data_plan.effect), *data_plan.details)))
-        else:
-            confirm(data_plan.effect, yes=yes)
-            run_and_follow(roll_back(data_plan.apply), status_command=status_command)
-    elif dry_run:
-        plan = query_with(connect(settings), lambda client: releases.plan_rollback(client, name, to=to or 0))
-        echo_stack_plan(plan.planned)
-    else:
-        run_and_follow(roll_back(partial(releases.roll_back, stack=name, to=to or 0)), status_command=status_command)
+    run_and_follow(roll_back(), status_command=f"pyswarm stack wait {name}")
 
 
 @click.command(

@@ -13,9 +13,11 @@ from pyswarm.cli.command_classes import CommandGroup
 from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.confirmation import confirm, yes_option
 from pyswarm.cli.commands.shared import echo_list, format_option, quiet_option
+from pyswarm.cli.commands.stacks import releases
 from pyswarm.cli.commands.volumes import kept, restore
 from pyswarm.cli.commands.volumes.cluster_lists import fail_for_nodes
 from pyswarm.cli.commands.volumes.operations import call
+from pyswarm.cli.flags.waiting import wait_options
 from pyswarm.cli.library.volumes.backups import plan_restore
 from pyswarm.cli.library.volumes.saved_data import SavedData, SavedVolume, find_saved_data, list_saved_data
 from pyswarm.cli.settings import Settings
@@ -61,10 +63,11 @@ def list_data(settings: Settings, format_: str, quiet: bool, stack: str) -> None
 )
 @click.option("--dry-run", is_flag=True, help="Show what would be replaced, and change nothing")
 @yes_option
+@wait_options("the data is back")
 @click.argument("id", metavar="ID")
 @click.argument("directory", default="")
 @pass_settings
-def restore_data(settings: Settings, dry_run: bool, yes: bool, id: str, directory: str) -> None:
+def restore_data(settings: Settings, dry_run: bool, yes: bool, detach: bool, id: str, directory: str) -> None:
     item, context = _find(settings, id), click.get_current_context()
     if item.kind == "files":
         if dry_run:
@@ -79,8 +82,11 @@ def restore_data(settings: Settings, dry_run: bool, yes: bool, id: str, director
             f"{id} is a {item.kind} of {item.content}, which cannot be copied into a directory",
             remedy=f"To look at it first, run `pyswarm volume restore --as NEW_VOLUME {volume.name} {volume.id}`.",
         )
-    plan = call(settings, partial(plan_restore, name=volume.name, id=volume.id, node=volume.node_id))
-    restore.confirm_and_restore(settings, plan, dry_run=dry_run, yes=yes, detach=False)
+    if item.kind == "restore point":
+        releases.roll_back_with_data(settings, item.stack, point_id=item.id, dry_run=dry_run, yes=yes, detach=detach)
+    else:
+        plan = call(settings, partial(plan_restore, name=volume.name, id=volume.id, node=volume.node_id))
+        restore.confirm_and_restore(settings, plan, dry_run=dry_run, yes=yes, detach=detach)
 
 
 @data.command("rm", help="Delete saved data. Backups expire by their policy instead.")

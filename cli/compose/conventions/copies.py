@@ -36,17 +36,19 @@ def has_names_or_subnets(project: Project) -> bool:
     return any((entry.text("name") or entry.get("ipam")) and not is_external(entry) for entry in entries)
 
 
-def as_preview(project: Project, in_use: NamesInUse = ()) -> Project:
+def as_preview(project: Project, in_use: NamesInUse = (), *, is_isolated: bool = False) -> Project:
     """Return a preview without the names and subnets that the main project has too; any other project unchanged.
 
-    A name in `in_use` stays, so that a stack never leaves its data behind. Raises InvalidStackFile.
+    A name in `in_use` stays, so that a stack never leaves its data behind. The managers keep a preview that
+    `is_isolated` from what it would otherwise share. Raises InvalidStackFile.
     """
     if not is_preview(project):
         return project
     warnings, top = Warnings(), Section(project.tree, "")
-    _check_devices(top, project.name, in_use)
-    for location, subject in _shared_objects(top, project.name, project.directory):
-        warnings.add(location, subject, f"is shared with {project.default_name}: this preview uses the same one")
+    if not is_isolated:
+        _check_devices(top, project.name, in_use)
+        for location, subject in _shared_objects(top, project.name, project.directory):
+            warnings.add(location, subject, f"is shared with {project.default_name}: this preview uses the same one")
     tree = _with_own_names(project, lambda kind, name, _: (kind, name) not in in_use)
     tree = _without_subnets(tree, in_use, "the main project has that subnet", warnings)
     return replace(project, tree=tree, warnings=(*project.warnings, *warnings.lines()))

@@ -31,7 +31,7 @@ _REPLACED_NAME: Final = "instead-of-{}"
 """The name of a preview's port that got another number. It lets a later deploy find that number again."""
 
 
-async def with_own_names(client: ControlClient, project: Project) -> Project:
+async def with_own_names(client: ControlClient, project: Project, *, is_isolated: bool = False) -> Project:
     """Apply `as_preview` and `within_scope`, given what the stack already uses. Raises InvalidStackFile, SwarmError."""
     if not is_preview(project) and not has_names_or_subnets(project):
         return project
@@ -41,7 +41,7 @@ async def with_own_names(client: ControlClient, project: Project) -> Project:
     for network in (await NetworksClient.beside(client).networks()).networks:
         if network.spec.labels.get(STACK_LABEL) == project.name:
             in_use |= {("networks", network.spec.name), *(("subnets", item.subnet) for item in network.spec.subnets)}
-    return within_scope(as_preview(project, in_use), await _current_user(client), in_use)
+    return within_scope(as_preview(project, in_use, is_isolated=is_isolated), await _current_user(client), in_use)
 
 
 async def container_labels(
@@ -87,7 +87,9 @@ def _written_storage(specs: Sequence[ServiceSpec]) -> dict[str, str]:
     return {claim.key: claim.label for claim in claims if not claim.host_path or may_hold_data(claim.host_path)}
 
 
-async def with_free_ports(client: ControlClient, project: Project, stack: StackFile) -> StackFile:
+async def with_free_ports(
+    client: ControlClient, project: Project, stack: StackFile, *, is_isolated: bool = False
+) -> StackFile:
     """Apply `assign_ports` to a parsed project, and check a preview's routes. Raises SwarmError."""
     endpoints = [spec.endpoint_spec for spec in stack.services]
     ports = [port for endpoint in endpoints for port in endpoint.ports]
@@ -97,7 +99,7 @@ async def with_free_ports(client: ControlClient, project: Project, stack: StackF
 
     services = [row.service for row in await client.services()]
     user = await _current_user(client)
-    if is_preview(project):
+    if is_preview(project) and not is_isolated:
         check_hosts(stack.services, services, project.name)
 
     allowed = user.allowed_ports if user is not None and user.is_scoped else ()

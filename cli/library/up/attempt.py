@@ -24,6 +24,7 @@ from pyswarm.cli.library.up.moved_folders import describe_moves
 from pyswarm.cli.library.up.plan import ProjectPlan, UpOptions, read_stack
 from pyswarm.cli.library.up.planning import plan_project
 from pyswarm.cli.library.up.progress import UpProgress
+from pyswarm.cli.library.up.rehearsal import rehearse
 from pyswarm.cli.library.up.result import UpResult, finish
 from pyswarm.cli.library.up.submission import Outcome, Submitter, prepare_folders, watch_release
 from pyswarm.cli.library.up.written_files import (
@@ -105,6 +106,8 @@ class _Attempt:
     async def run(self, project: Project) -> UpResult | Questions:
         plan = self._plan
         options = self._options
+        if options.rehearse:
+            return await self._rehearse()
 
         moves = await describe_moves(self._client, project, plan)
         if moves and not (options.accepts_moves or options.dry_run):
@@ -141,6 +144,12 @@ class _Attempt:
             return await self._confirm_unchanged()
         notices.warn_each(writes.warnings)
         return await self._roll_out()
+
+    async def _rehearse(self) -> UpResult | Questions:
+        """Only uploads are asked about. The other questions concern the stack's own data, which stays as it is."""
+        if self._plan.uploads and not self._options.dry_run:
+            return Questions(self._plan.summary, self._plan.uploads, writes=())
+        return await rehearse(self._client, self._plan, self._options, self._submitter, self._progress)
 
     def _plan_again(self) -> Questions:
         return Questions(self._plan.summary, uploads=(), writes=())

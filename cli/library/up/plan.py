@@ -21,6 +21,7 @@ from pyswarm.cli.library.waits.services import observations_of
 from pyswarm.cli.records import ServiceRow, StackDeploy, TaskList
 from pyswarm.common.rules.convergence.service_state import ServiceState, state_of
 from pyswarm.common.specs.start_dependencies import awaited_steps
+from pyswarm.proto.errors import InvalidArgument, Option, Remedy
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.spec import ServiceSpec
 
@@ -42,6 +43,10 @@ class UpOptions(Struct, frozen=True, kw_only=True):
     remove_orphans: bool = False
     take_over: bool = False
     no_backups: bool = False
+    data_from: str = ""
+    rehearse: bool = False
+    allowed: Sequence[str] = ()
+    """The exceptions to the isolation of the copy that one of those two makes."""
     accepts_moves: bool = False
     upload_data: bool | None = None
     discard_writes: bool = False
@@ -53,6 +58,19 @@ class UpOptions(Struct, frozen=True, kw_only=True):
     wait_seconds: float = 0.0
     one_off: "Callable[[StackDeploy, DeployedStack], StackDeploy] | None" = None
     """For `compose run`: makes the request that the managers plan. Deployed images are kept, unless `build` is set."""
+
+    def __post_init__(self) -> None:
+        if self.rehearse and (self.data_from or not self.wait):
+            remedy = Remedy("Leave out ", Option("--data-from" if self.data_from else "--no-wait"), ".")
+            raise InvalidArgument("a rehearsal makes its own copy, and waits for it", remedy=remedy)
+        if self.allowed and not (self.rehearse or self.data_from):
+            remedy = Remedy("Add ", Option("--data-from"), " or ", Option("--rehearse"), ".")
+            raise InvalidArgument("exceptions are for the isolation of a copy, and none is made", remedy=remedy)
+
+    @property
+    def starts_empty(self) -> bool:
+        """Whether local data is left out. A copy has the data of its source instead."""
+        return self.upload_data is False or (bool(self.data_from) and self.upload_data is None)
 
     @property
     def updates_services(self) -> bool:

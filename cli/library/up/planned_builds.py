@@ -49,7 +49,8 @@ async def plan_builds(
     mounts = inputs.translation.mounts
 
     # Data that the user has not yet agreed to upload is not read.
-    uploads = _uploads_of(specs, inputs.translation) if inputs.options.upload_data is None else ()
+    is_undecided = inputs.options.upload_data is None and not inputs.options.starts_empty
+    uploads = _uploads_of(specs, inputs.translation) if is_undecided else ()
     unread_seeds = _seed_images(specs, uploads)
     statuses = await _find_statuses(settings, client, inputs, specs, unread_seeds)
 

@@ -10,8 +10,10 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from msgspec.structs import replace
 
 from pyswarm.cli.client.control import ControlClient
+from pyswarm.cli.client.copies import get_copy
 from pyswarm.cli.client.nodes.requirements import unmet_needs
 from pyswarm.cli.client.storage.stack_volumes import StackVolume, list_stack_volumes
+from pyswarm.cli.compose.conventions.copies import is_preview
 from pyswarm.cli.compose.conventions.model import Project
 from pyswarm.cli.compose.conventions.shared_namespaces import running_services
 from pyswarm.cli.library.projects.host_folders import with_folder_notes
@@ -58,6 +60,7 @@ from pyswarm.common.specs.content_policy import ContentPolicy
 from pyswarm.common.specs.storage.image_mounts import merges_of
 from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.codec.messages import from_message
+from pyswarm.proto.model.copies import CopyRequest
 from pyswarm.proto.model.releases import RestorePoint
 from pyswarm.proto.model.spec import ServiceSpec, configs_of, route_secret_names, secrets_of
 from pyswarm.proto.v1 import control_pb2 as pb
@@ -74,20 +77,22 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
 async def _read_inputs(client: ControlClient, project: Project, options: UpOptions) -> PlanInputs:
     """Read the deployed stack, and translate the project into a stack for this cluster."""
     name = project.name
+    is_isolated = bool(options.data_from) or (is_preview(project) and await get_copy(client, name) is not None)
     deployed, deployed_mounts, project = await asyncio.gather(
-        read_stack(client, name), fetch_deployed(client, name), with_own_names(client, project)
+        read_stack(client, name), fetch_deployed(client, name), with_own_names(client, project, is_isolated=is_isolated)
     )
 
     project = without_other_payloads(project, options.services, no_deps=options.no_deps)
     translation = translate_project(
-        project, deployed_mounts, deployed_specs=deployed.specs, start_empty=options.upload_data is False
+        project, deployed_mounts, deployed_specs=deployed.specs, start_empty=options.starts_empty
     )
     secrets, configs = secrets_and_configs_of(translation.stack, project.files)
     request = StackRequest(name, translation.stack, secrets, configs, "replace", is_from_manifests=False)
 
     stack = await adapt_to_cluster(client, request)
-    await check_own_data(client, project, stack.services)
-    stack = await with_free_ports(client, project, stack)
+    if not is_isolated:
+        await check_own_data(client, project, stack.services)
+    stack = await with_free_ports(client, project, stack, is_isolated=is_isolated)
     return PlanInputs(
         project=project,
         options=options,
@@ -258,6 +263,7 @@ class _DeployPlanner:
             retained_services=frozenset(retained),
             recreated_services=frozenset(recreated),
             restarted_services=frozenset(restarted).difference(recreated),
+            copy=CopyRequest(source, tuple(self._options.allowed)) if (source := self._options.data_from) else None,
         )
 
     async def _ask_managers(self, deploy: StackDeploy) -> pb.StackPlan:

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from msgspec import Struct
 
@@ -36,8 +36,23 @@ _ROUTE_WAIT_SECONDS: Final = 60.0
 """The first route of a cluster also waits for the pull of the proxy's image."""
 
 
+class RehearsedStep(NamedTuple):
+    """A one-time step that has completed. `service` is its key in the Compose file."""
+
+    service: str
+    seconds: float
+
+
+class Rehearsal(Struct, frozen=True, kw_only=True):
+    """How long the data was copied, and how long the release then took until it was up or had failed."""
+
+    copy_seconds: float
+    release_seconds: float
+    steps: tuple[RehearsedStep, ...]
+
+
 class UpResult(Struct, frozen=True):
-    """`status` is planned, unchanged, exited (in the foreground), or that of the release's `Outcome`."""
+    """`status` is planned, unchanged, rehearsed, exited (in the foreground), or that of the release's `Outcome`."""
 
     summary: Summary
     status: str
@@ -51,6 +66,7 @@ class UpResult(Struct, frozen=True):
     """The routes among the `endpoints` as the proxy serves them, if they were waited for."""
     public_address: str = ""
     """Where the names of the routes must point, if the cluster is in a cloud."""
+    rehearsal: Rehearsal | None = None
 
 
 class _Addresses(Struct, frozen=True, kw_only=True):
@@ -156,6 +172,9 @@ def result_json(result: UpResult) -> dict[str, Any]:
         for item in result.endpoints
     ]
     document = {**summary_json(result.summary), "status": result.status, "endpoints": endpoints}
+    if (rehearsal := result.rehearsal) is not None:
+        times = {"copy_seconds": rehearsal.copy_seconds, "release_seconds": rehearsal.release_seconds}
+        document["rehearsal"] = {**times, "steps": [step._asdict() for step in rehearsal.steps]}
     if result.error is not None:
         document |= {"failed_service": result.failed_service, "error": result.error.message}
     return document

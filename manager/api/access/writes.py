@@ -27,6 +27,7 @@ from pyswarm.manager.core.volumes.records import with_current_node
 from pyswarm.manager.store.changes import Change, Create, Delete, Expect, Update
 from pyswarm.manager.store.kinds import KIND_OF
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.copies import StackCopy
 from pyswarm.proto.model.data_locations import DataLocation, StorageKind
 from pyswarm.proto.model.networks import PROXY_NETWORK_ID
 from pyswarm.proto.model.object_union import Object
@@ -117,6 +118,8 @@ class PlanCheck:
             case Network(), None:
                 pass
             case Attachment() as before, None if ("network", before.network_id) in self._deleted:
+                pass
+            case _, StackCopy() as copy if self._rights.has_stack(copy.id) and self._rights.has_stack(copy.source):
                 pass
             case None, Release() as after if self._rights.has_stack(after.stack):
                 yield from self._release_network_refusals(after)

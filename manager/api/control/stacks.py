@@ -22,13 +22,13 @@ from pyswarm.manager.api.access.checks import (
     check_may_compare,
     check_may_force_undo,
     check_request,
-    check_stack_request,
 )
 from pyswarm.manager.api.access.managed_objects import check_callers_changes
 from pyswarm.manager.api.access.quotas import check_quotas
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.access.scope import check_new_stack
 from pyswarm.manager.api.caller import caller_name, caller_rights, check_caller_waits, if_visible, in_callers_thread
+from pyswarm.manager.api.control.copies import draft_isolated
 from pyswarm.manager.api.control.folder_search import Answers, Survey, search_folders, with_found_folders
 from pyswarm.manager.api.control.registry_logins import logins_in
 from pyswarm.manager.api.control.secrets_and_configs import config_spec, off_loop_for_templates, secret_spec
@@ -37,6 +37,8 @@ from pyswarm.manager.api.explain.keeps_text import describe_keeps
 from pyswarm.manager.api.explain.preview import ServicePreview, changed_specs, forecast
 from pyswarm.manager.api.feature import Feature, StackWrite
 from pyswarm.manager.api.servicer import StoreServicer
+from pyswarm.manager.core.copies.rehearsal import StackContent
+from pyswarm.manager.core.copies.requests import with_copied_volumes
 from pyswarm.manager.core.operations.name_collisions import check_joined_names
 from pyswarm.manager.core.operations.stacks import DeployOptions, StackChange, edit_for_deploy, remove_stack
 from pyswarm.manager.core.orchestrator.start_order import describe_dependencies
@@ -63,6 +65,7 @@ from pyswarm.manager.store.changes import Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.codec.messages import check_understood, from_message, to_message
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
+from pyswarm.proto.model.copies import CopyRequest
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.objects import STACK_LABEL, Service
 from pyswarm.proto.model.releases import ReleaseOptions, ReleasePolicy
@@ -153,7 +156,7 @@ class StackMethods(StoreServicer):
                 if draft.has_changes and not draft.is_one_off:
                     check_may_release(snapshot, draft, Author(caller_name()))
                 warnings = self._warnings(snapshot, draft)
-            plan = with_found_folders(snapshot, draft.plan, folders)
+            plan = with_copied_volumes(snapshot, with_found_folders(snapshot, draft.plan, folders), draft.copy_changes)
             message = _plan_message(snapshot, plan, draft.changes, warnings, self._clock, rights, self._features)
             message.reverted_changes.extend(reverted_changes(snapshot, draft))
             if (
@@ -199,11 +202,11 @@ class StackMethods(StoreServicer):
             may_open_loopback_ports=request.may_open_loopback_ports,
         )
         rights = caller_rights()
-        labelled = [replace(spec, labels={**spec.labels, STACK_LABEL: request.name}) for spec in networks]
+        copy = from_message(request.copy, CopyRequest) if request.HasField("copy") else None
 
-        def decide(context: Context) -> Draft:
+        def draft_specs(context: Context, specs: Sequence[ServiceSpec], networks: Sequence[NetworkSpec]) -> Draft:
             snapshot = context.snapshot
-            check_stack_request(rights, request.name)
+            labelled = [replace(spec, labels={**spec.labels, STACK_LABEL: request.name}) for spec in networks]
             check_request(rights, snapshot, (*specs, *payloads, *labelled))
             stored_secrets = (newest_secret(snapshot, secret.spec.name) for secret in request.secrets)
             check_may_compare(rights, snapshot, filter(None, stored_secrets), stack=request.name)
@@ -228,7 +231,8 @@ class StackMethods(StoreServicer):
             draft = draft_deploy(context, edit, release_options, retained=options.retained_services, logins=logins)
             return replace(draft, requested=specs)
 
-        return decide
+        content = StackContent(specs, networks, payloads)
+        return lambda context: draft_isolated(context, rights, request.name, copy, content, draft_specs)
 
     def _warnings(self, snapshot: Snapshot, draft: Draft) -> list[str]:
         write = StackWrite(draft.release.stack, draft.requested, draft.plan, is_rollback=draft.rollout.is_rollback)

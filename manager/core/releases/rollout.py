@@ -23,6 +23,7 @@ from pyswarm.manager.core.hooks import Hooks
 from pyswarm.manager.core.operations.stack_payloads import replaced_ids, restore_payloads
 from pyswarm.manager.core.operations.stacks import plan_edit
 from pyswarm.manager.core.releases import transitions
+from pyswarm.manager.core.releases.awaited_copies import awaited_copy, copy_failure
 from pyswarm.manager.core.releases.baseline import undo_edit, undoable_services
 from pyswarm.manager.core.releases.checks import Judgement, Patience, Stopwatches, judge
 from pyswarm.manager.core.releases.conversions import converting_services, pinned_services, starting_services
@@ -105,6 +106,9 @@ def _end_wait(context: Context, stack: Stack, waiting: Rollout) -> Step | None:
 
     if waiting.aborted_by:
         return _give_up_waiting(context, stack, waiting, _abort_failure(waiting))
+    if (copy := awaited_copy(snapshot, stack.id)) is not None:
+        failure = copy_failure(copy, is_overdue=deadline is not None and context.now >= deadline)
+        return None if failure is None else _give_up_waiting(context, stack, waiting, failure)
     try:
         _, changes = plan_edit(snapshot, edit, new_id=context.new_id, hooks=context.hooks)
     except SwarmError as error:

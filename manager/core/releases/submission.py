@@ -20,12 +20,14 @@ from pyswarm.manager.core.operations.stack_payloads import (
 )
 from pyswarm.manager.core.operations.stacks import StackChange, StackEdit, plan_edit
 from pyswarm.manager.core.releases import transitions
+from pyswarm.manager.core.releases.awaited_copies import awaited_copy
 from pyswarm.manager.core.releases.baseline import with_former_state
 from pyswarm.manager.core.releases.hand_changes import overwritten_changes
 from pyswarm.manager.core.releases.history import (
     has_same_content,
     require_release,
     status_of,
+    with_status,
     without_old_releases,
     write_stack,
 )
@@ -68,6 +70,8 @@ class Draft(Struct, frozen=True, kw_only=True):
     requested: Sequence[ServiceSpec] = ()
     """The specs as they were asked for, without the cluster's defaults."""
     warnings: Sequence[str] = ()
+    copy_changes: Sequence[Change] = ()
+    """They make the stack a copy of another one, and are written with the release."""
 
     @property
     def has_changes(self) -> bool:
@@ -147,7 +151,9 @@ def submit(context: Context, draft: Draft, author: Author) -> Submission:
 
     changes: Sequence[Change] = [change for step in draft.payloads for change in step.changes]
     applied: Sequence[StackChange] = ()
-    if step := transitions.running_step(snapshot, stack, draft.changes):
+    if (copy := awaited_copy(snapshot, name, draft.copy_changes)) is not None:
+        stack = with_status(stack, number, note=f"for a copy of the data of stack {copy.source}")
+    elif step := transitions.running_step(snapshot, stack, draft.changes):
         stack = transitions.wait_for_step(stack, number, step)
     else:
         stack = transitions.begin(context, stack, release, draft.changes)
@@ -157,7 +163,7 @@ def submit(context: Context, draft: Draft, author: Author) -> Submission:
             stack, plan, applied = transitions.apply_stage(context, stack, release, draft.payloads, whole=whole)
             changes = plan.changes
 
-    changes = [*changes, Create(release), *dropped, *write_stack(snapshot, stack)]
+    changes = [*changes, *draft.copy_changes, Create(release), *dropped, *write_stack(snapshot, stack)]
     plan = Plan(_with_pruning(snapshot, changes, draft), why=f"release {number} of stack {name} was submitted")
     return Submission(plan, _with_written_ids(draft, applied), number)
 
@@ -202,6 +208,7 @@ def reverted_changes(snapshot: Snapshot, draft: Draft) -> list[str]:
 def _is_stored_as_deployment(snapshot: Snapshot, draft: Draft) -> bool:
     """`stack deploy` has no stages and no undo, so it works while a manager of the previous release remains."""
     is_one_write = draft.rollout.options.policy == ReleasePolicy.PAUSE and not draft.rollout.is_rollback
+    is_one_write = is_one_write and not draft.copy_changes
     lacks_releases = previous_release.MANAGERS_LACK_RELEASES and not can_store(snapshot, "Release")
     return lacks_releases and is_one_write and draft.has_changes and not draft.is_one_off
 
@@ -241,7 +248,7 @@ def _without_new_release(context: Context, stack: Stack, draft: Draft) -> Submis
     number = unfinished.number if unfinished is not None else stack.current
     is_repeated = number and has_same_content(require_release(snapshot, stack.id, number), draft.release)
     involves_data = any(each.data.restored for each in (rollout, unfinished) if each is not None)
-    if not is_repeated or involves_data or any(step.changes for step in draft.payloads):
+    if not is_repeated or involves_data or draft.copy_changes or any(step.changes for step in draft.payloads):
         return None
 
     if unfinished is not None:

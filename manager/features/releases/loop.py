@@ -159,7 +159,7 @@ class ReleaseLoop:
         pause_seconds = min(PAUSE_SECONDS_MIN, max(seconds, 0.001))
         await asyncio.sleep(pause_seconds)
 
-        selectors = [Selector("stack", "id", name), Selector("service", "stack", name)]
+        selectors = [Selector("stack", "id", name), Selector("copy", "id", name), Selector("service", "stack", name)]
         selectors += (Selector("task", "service", id) for id in snapshot.ids_by(Service, "stack", name))
         timeout_seconds = max(0.0, seconds - pause_seconds)
         await self._store.wait_for_change(snapshot.version, (), selectors=selectors, timeout_seconds=timeout_seconds)

@@ -317,7 +317,7 @@ async def test_an_operator_cannot_plant_settings_in_what_dockers_clients_read_an
 
 
 def test_changes_without_a_rule_are_refused() -> None:
-    allowed = {"service", "secret", "config", "network", "stack", "release"}
+    allowed = {"service", "secret", "config", "network", "stack", "release", "copy"}
     operator, viewer = Rights(UserRole.OPERATOR), Rights(UserRole.VIEWER)
     for kind in KINDS:
         subject = kind.record("id", version=1)

@@ -25,6 +25,7 @@ from pyswarm.proto.model.objects import STACK_LABEL, Config, Network, Secret, Se
 from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.v1 import (
     alerts_pb2,
+    copies_pb2,
     logs_pb2,
     metrics_pb2,
     networks_pb2,
@@ -132,6 +133,7 @@ WRITES: dict[str, Callable[[Stack], Message]] = {
 
 NEED_NODES: dict[str, Callable[[Stack], Message]] = {
     "Control.RebalanceServices": lambda s: pb.RebalanceServicesRequest(ids=[s.service.id]),
+    "Copies.GetCopy": lambda s: copies_pb2.GetCopyRequest(stack=s.name),
     "Logs.SubscribeLogs": lambda s: logs_pb2.SubscribeLogsRequest(service_ids=[s.service.id]),
     "Releases.DiffReleases": lambda s: releases_pb2.DiffReleasesRequest(stack=s.name, old=1, new=2),
     "Releases.ListReleases": lambda s: releases_pb2.ListReleasesRequest(stack=s.name),
