@@ -3,8 +3,7 @@
 Each layer imports only those below it. The contract is in `pyproject.toml`.
 
     launcher, main                              the entry point and the table of commands
-    api                                         the entry point for Python programs
-    commands                                    one module for each command or group: flags in, output out
+    api, commands                               the client for Python programs; the commands: flags in, output out
     dashboard, doctor, metrics                  features that are larger than a command
     progress                                    progress displays on a terminal
     library                                     the operations, with their predictions and questions; prints nothing
