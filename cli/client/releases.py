@@ -1,6 +1,6 @@
 """Submit, watch and inspect the releases of stacks. The leader carries them out, whatever becomes of the caller."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import Struct
@@ -80,6 +80,13 @@ class Releases:
         self, stack: str, number: int, on_progress: Callable[[ReleaseProgress], Awaitable[None]] | None = None
     ) -> ReleaseStatus:
         """Return a release's status once it has finished, in whatever way. A change of leader only delays that."""
+        async for progress in self.follow(stack, number):
+            if on_progress is not None:
+                await on_progress(progress)
+        return progress.status
+
+    async def follow(self, stack: str, number: int) -> AsyncIterator[ReleaseProgress]:
+        """Yield a release's progress at once and whenever it changes, until the release has finished."""
         request, retries = pb.WaitReleaseRequest(stack=stack, number=number), Retries(RECONNECT)
         submitted_at = None
         while True:
@@ -97,10 +104,9 @@ class Releases:
                 raise _removed(stack, number)  # and deployed again, with the same numbers
             submitted_at, request.seen = status.submitted_at, response.digest
 
-            if on_progress is not None:
-                await on_progress(ReleaseProgress(status, [_service_progress(each) for each in response.services]))
+            yield ReleaseProgress(status, [_service_progress(each) for each in response.services])
             if status.is_finished:
-                return status
+                return
 
     async def history(self, stack: str) -> StackHistory:
         response = await self._stub.ListReleases(pb.ListReleasesRequest(stack=stack), timeout=_CALL_SECONDS)

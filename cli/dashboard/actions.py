@@ -1,65 +1,46 @@
 """Decide which actions the dashboard offers for a service, a stack or a node, and why any are disabled (pure).
 
-The managers enforce roles; these rules only predict their answer. perform.py carries out the actions.
+The managers enforce roles; these rules only predict their answer. What an action does, and what its dialog says of
+that, comes from the library: see operations.py.
 """
 
 import shlex
-from collections.abc import Mapping
-from typing import Final, Literal, NamedTuple
+from typing import Final, Literal
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from pyswarm.cli.dashboard.records import ClusterView, RestrictionQuery, Viewer
+from pyswarm.common.rules.releases import StackHistory
 from pyswarm.common.specs.autoscale import manual_scaling_error
-from pyswarm.common.specs.differences import differences
 from pyswarm.proto.model.objects import Node, Service
 from pyswarm.proto.model.states import Availability, UpdateState
 from pyswarm.proto.model.users import UserRole
 
-ActionName = Literal["scale", "restart", "rollback", "pause", "resume", "drain", "activate", "rollback-stack"]
+ActionName = Literal[
+    "scale", "restart", "rollback", "pause", "resume", "drain", "activate", "rollback-stack", "abort", "lock", "unlock"
+]
 
-REPLICAS: Final = "{replicas}"
-"""The placeholder for the number that the user types, in the command line shown for `scale`."""
+INPUT: Final = "{input}"
+"""The placeholder in an action's command for what the user types."""
 
-_CHANGES_MAX: Final = 100
 _PAUSED: Final = (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED)
 
 
-class _Text(NamedTuple):
-    label: str
-    verb: str
-    subcommand: str
-    effect: str
-
-
-_SERVICE_TEXTS: Final[Mapping[ActionName, _Text]] = {
-    "scale": _Text("Scale", "Scale", "scale", "Tasks are started or stopped until this many run."),
-    "restart": _Text(
-        "Restart", "Restart", "update --force --no-resolve-image", "All tasks are replaced, as in a rolling update."
-    ),
-    "rollback": _Text(
-        "Roll back", "Roll back", "rollback", "The previous spec is restored, and tasks that differ are replaced."
-    ),
-    "pause": _Text(
-        "Pause update", "Pause the update of", "update --pause", "No more tasks are replaced until it is resumed."
-    ),
-    "resume": _Text("Resume update", "Resume the update of", "update --resume", "The remaining tasks are replaced."),
-}
-
-
 class Action(Struct, frozen=True, kw_only=True):
-    """A button and its confirmation dialog. `refusal` is why the button is disabled, or "". `changes` is a diff."""
+    """A button and its dialog. `refusal` is why the button is disabled, or "".
+
+    `input` names the field of the `PlanRequest` that the user fills in.
+    """
 
     name: ActionName
     label: str
     question: str
-    effect: str
     command: str
     target_id: str
-    version: int
     refusal: str = ""
-    replicas: int | None = None
-    changes: str = ""
+    number: int = 0
+    input: Literal["", "number", "text"] = ""
 
     def attributes(self) -> dict[str, str]:
         """Return the attributes of the action's `<button>`. A disabled one stays focusable, and shows its reason."""
@@ -68,12 +49,10 @@ class Action(Struct, frozen=True, kw_only=True):
             return attributes | {"aria-disabled": "true", "title": self.refusal}
         return attributes | {
             "data-target": self.target_id,
-            "data-version": str(self.version),
             "data-question": self.question,
-            "data-effect": self.effect,
             "data-command": self.command,
-            **({"data-changes": self.changes} if self.changes else {}),
-            **({} if self.replicas is None else {"data-replicas": str(self.replicas)}),
+            "data-number": str(self.number),
+            "data-input": self.input,
         }
 
 
@@ -83,54 +62,63 @@ def service_actions(view: ClusterView, service: Service) -> list[Action]:
     denied_reason = write_refusal(view.viewer) or view.outage
     restriction = denied_reason or view.result(RestrictionQuery(service.id)).value or ""
 
-    def action(name: ActionName, refusal: str, replicas: int | None = None) -> Action:
-        text = _SERVICE_TEXTS[name]
+    def action(name: ActionName, label: str, subcommand: str, refusal: str, *, verb: str = "") -> Action:
         return Action(
             name=name,
-            label=text.label,
-            question=f"{text.verb} {spec.name} on {view.name}?",
-            effect="The job runs again." if name == "restart" and spec.mode.is_job else text.effect,
-            command=f"{view.command} service {text.subcommand} {shlex.quote(spec.name)}"
-            + ("" if replicas is None else f"={REPLICAS}"),
+            label=label,
+            question=f"{verb or label} {spec.name} on {view.name}?",
+            command=f"{view.command} service {subcommand} {shlex.quote(spec.name)}",
             target_id=service.id,
-            version=service.version,
             refusal=refusal,
-            replicas=replicas,
-            changes=_rollback_changes(service) if name == "rollback" else "",
         )
 
     actions = []
     if spec.mode.replicated is not None:
         autoscaled = f"The service is autoscaled. {manual_scaling_error(spec).remedy}" if spec.autoscale else ""
-        actions.append(action("scale", denied_reason or autoscaled, spec.mode.replicated.replicas))
-    actions.append(action("restart", denied_reason))
-    actions.append(action("rollback", restriction or ("" if service.previous_spec else "There is no previous spec.")))
-    if state.is_in_progress or state in _PAUSED:
-        actions.append(action("resume" if state in _PAUSED else "pause", restriction))
+        scale, replicas = action("scale", "Scale", "scale", denied_reason or autoscaled), spec.mode.replicated.replicas
+        actions.append(replace(scale, command=f"{scale.command}={INPUT}", number=replicas, input="number"))
+
+    no_previous_spec = "" if service.previous_spec else "There is no previous spec."
+    actions.append(action("restart", "Restart", "restart", denied_reason))
+    actions.append(action("rollback", "Roll back", "rollback", restriction or no_previous_spec))
+    if state in _PAUSED:
+        actions.append(action("resume", "Resume update", "update --resume", restriction, verb="Resume the update of"))
+    elif state.is_in_progress:
+        actions.append(action("pause", "Pause update", "update --pause", restriction, verb="Pause the update of"))
     return actions
 
 
-def _rollback_changes(service: Service) -> str:
-    """Return the lines that `stack plan` would print for the rollback. They omit secret values."""
-    if service.previous_spec is None:
-        return ""
-    lines = differences(service.spec, service.previous_spec)
-    visible = [line.removeprefix("task_template.").removeprefix("container_spec.") for line in lines[:_CHANGES_MAX]]
-    more = [f"and {len(lines) - len(visible):,} more"] if len(lines) > len(visible) else []
-    return "\n".join([*visible, *more]) or "The previous spec is the same as the current one."
+def stack_actions(view: ClusterView, stack: str, history: StackHistory) -> list[Action]:
+    rollback = stack_rollback(view, stack, history, history.rollback_target)
+    if not history.rollback_target:
+        rollback = replace(rollback, refusal="No earlier release has worked and differs from this one.")
+
+    if history.lock is not None:
+        return [rollback, _stack_action(view, "unlock", stack, f"Unlock stack {stack}", "unlock STACK")]
+    lock = _stack_action(view, "lock", stack, f"Lock stack {stack}", f"lock --reason {INPUT} STACK")
+    return [rollback, replace(lock, input="text")]
 
 
-def stack_rollback(view: ClusterView, stack: str, release: int) -> Action:
-    """Its `version` is the release's number."""
+def stack_rollback(view: ClusterView, stack: str, history: StackHistory, release: int) -> Action:
+    question = f"Return stack {stack} to release {release}"
+    action = _stack_action(view, "rollback-stack", stack, question, f"rollback --to {release} STACK")
+    is_locked_out = history.lock is not None and history.lock.user != view.viewer.name
+    refusal = action.refusal or ("Another user has locked the stack." if is_locked_out else "")
+    return replace(action, label="Roll back", number=release, refusal=refusal)
+
+
+def abort_action(view: ClusterView, stack: str, release: int) -> Action:
+    action = _stack_action(view, "abort", stack, f"Abort release {release} of stack {stack}", f"abort STACK {release}")
+    return replace(action, number=release)
+
+
+def _stack_action(view: ClusterView, name: ActionName, stack: str, question: str, arguments: str) -> Action:
     return Action(
-        name="rollback-stack",
-        label="Roll back",
-        question=f"Return stack {stack} on {view.name} to release {release}?",
-        effect="Its services return to that release, also where they were changed by hand. No one-time step runs, "
-        "and data stays as it is.",
-        command=f"{view.command} stack rollback --to {release} {shlex.quote(stack)}",
+        name=name,
+        label=name.title(),
+        question=f"{question} on {view.name}?",
+        command=f"{view.command} stack {arguments.replace('STACK', shlex.quote(stack))}",
         target_id=stack,
-        version=release,
         refusal=write_refusal(view.viewer) or view.outage,
     )
 
@@ -140,23 +128,18 @@ def node_actions(view: ClusterView, node: Node) -> list[Action]:
     hostname = node.description.hostname or node.id
     is_unique = sum(hostname in (other.description.hostname, other.spec.name) for other in view.nodes.values()) == 1
     scope_refusal = "A user who is limited to stacks may not change nodes." if view.viewer.stacks else ""
-    choices: list[tuple[ActionName, Availability, str]] = [
-        ("drain", Availability.DRAIN, "Its tasks move to other nodes, and it gets no new ones."),
-        ("activate", Availability.ACTIVE, "It can get new tasks again. Running tasks do not move to it."),
-    ]
+    choices: list[tuple[ActionName, Availability]] = [("drain", Availability.DRAIN), ("activate", Availability.ACTIVE)]
     return [
         Action(
             name=name,
             label=name.title(),
             question=f"{name.title()} {hostname} on {view.name}?",
-            effect=effect,
             command=f"{view.command} node update --availability {availability.name.lower()} "
             + shlex.quote(hostname if is_unique else node.id),
             target_id=node.id,
-            version=node.version,
             refusal=write_refusal(view.viewer) or scope_refusal or view.outage,
         )
-        for name, availability, effect in choices
+        for name, availability in choices
         if node.spec.availability is not availability
     ]
 

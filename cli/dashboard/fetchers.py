@@ -2,7 +2,8 @@
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
@@ -30,8 +31,9 @@ from pyswarm.common.audit_record import Record, parse_line
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.rules.node_names import node_name
+from pyswarm.common.rules.releases import StackHistory
 from pyswarm.proto.codec.messages import from_message
-from pyswarm.proto.errors import SwarmError, Unavailable
+from pyswarm.proto.errors import NotFound, SwarmError, Unavailable
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.model.users import UserRole
@@ -49,6 +51,8 @@ _NODES_SECONDS: Final = 30.0
 _SINGLE_POINTS_SECONDS: Final = 60.0
 """The leader simulates the loss of every node."""
 _SIZES_SECONDS: Final = 600.0
+_CHANGES_SECONDS: Final = 600.0
+"""Releases never change."""
 _OUTPUT_LINES: Final = 15
 _HISTORY_SECONDS: Final = 10.0
 _AUDIT_WARNINGS_MAX: Final = 20
@@ -67,6 +71,12 @@ def follow(query: records.Query[Any], client: ControlClient, mirror: Mirror) -> 
             return _after_each_change(mirror, fetch, min_seconds=_WHY_SECONDS)
         case records.ReleasesQuery():
             return _periodically(_RELEASES_SECONDS, partial(client.releases.history, query.stack))
+        case records.StacksQuery():
+            return _periodically(_LIST_SECONDS, partial(_histories, client, query.stacks))
+        case records.ChangesQuery():
+            return _periodically(_CHANGES_SECONDS, partial(client.releases.diff, query.stack, query.old, query.new))
+        case records.ProgressQuery():
+            return client.releases.follow(query.stack, query.number)
         case records.SinglePointsQuery():
             return _periodically(_SINGLE_POINTS_SECONDS, partial(single_points, client))
         case records.RaftQuery():
@@ -127,6 +137,14 @@ async def _tasks(client: ControlClient, query: records.TasksQuery) -> records.Ta
     task_list, response = await list_task_page(client.channel, request)
     restarts = {id: from_message(message, records.Restarts) for id, message in response.restarts.items()}
     return records.TaskPage(task_list, response.total, restarts)
+
+
+async def _histories(client: ControlClient, stacks: Sequence[str]) -> dict[str, StackHistory]:
+    histories = {}
+    for stack in stacks:
+        with suppress(NotFound):  # the mirror will drop the stack too
+            histories[stack] = await client.releases.history(stack)
+    return histories
 
 
 async def _last_output(client: ControlClient, task_id: str) -> str:

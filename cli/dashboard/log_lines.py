@@ -14,7 +14,9 @@ from msgspec import Struct
 from pyswarm.common.printable import escape_text
 
 LINE_BYTES_MAX: Final = 4096
+HIT_BYTES_MAX: Final = 65536
 SEGMENTS_MAX: Final = 32
+_MARKS_MAX: Final = 4
 
 _ESCAPE: Final = re.compile(
     r"\x1b(?:\[(?P<parameters>[0-?]*)[ -/]*(?P<final>[@-~]?)"  # CSI
@@ -35,25 +37,38 @@ Segment = tuple[str, str]
 """Text and its classes."""
 
 
-class LogLine(Struct, frozen=True, array_like=True):
-    """`stream` is "stdout", "stderr", or "note" for a message from the managers."""
+class ShownLine(Struct, frozen=True, array_like=True):
+    """`classes` has "stdout" or "stderr", and in a search "hit" or "context"."""
 
     timestamp: float
     origin: str
-    stream: str
+    classes: str
     segments: tuple[Segment, ...]
 
 
-def segments_of(line: bytes) -> tuple[Segment, ...]:
-    text = line[:LINE_BYTES_MAX].decode(errors="replace").removesuffix("\r")
+def hit_segments(line: bytes, wanted: str) -> tuple[Segment, ...]:
+    """Return a line that a search has found, with the text marked. If it must be cut, the text is kept."""
+    pattern = re.compile(f"({re.escape(wanted)})", re.IGNORECASE)
+    start = max(0, line.lower().find(wanted.encode(errors="replace").lower()) - HIT_BYTES_MAX // 2)
+    start = min(start, max(0, len(line) - HIT_BYTES_MAX))
+
+    segments: list[Segment] = [(f"{start} earlier bytes … ", "dim")] if start else []
+    for text, classes in segments_of(line[start:], HIT_BYTES_MAX):
+        pieces = pattern.split(text, maxsplit=_MARKS_MAX)
+        segments += [(piece, "mark" if index % 2 else classes) for index, piece in enumerate(pieces) if piece]
+    return tuple(segments)
+
+
+def segments_of(line: bytes, bytes_max: int = LINE_BYTES_MAX) -> tuple[Segment, ...]:
+    text = line[:bytes_max].decode(errors="replace").removesuffix("\r")
     segments: list[Segment] = []
     for part, classes in _styled_parts(text):
         if segments and (segments[-1][1] == classes or len(segments) == SEGMENTS_MAX):
             segments[-1] = (segments[-1][0] + part, segments[-1][1])
         elif part:
             segments.append((part, classes))
-    if len(line) > LINE_BYTES_MAX:
-        segments.append((f" … {len(line) - LINE_BYTES_MAX} more bytes", "dim"))
+    if len(line) > bytes_max:
+        segments.append((f" … {len(line) - bytes_max} more bytes, which a search finds", "dim"))
     return tuple((escape_text(part), classes) for part, classes in segments)
 
 

@@ -7,7 +7,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from pyswarm.cli.dashboard.actions import ActionName
-from pyswarm.cli.dashboard.log_lines import LogLine
+from pyswarm.cli.dashboard.log_lines import ShownLine
 
 _INT64_MAX: Final = 2**63 - 1
 
@@ -18,19 +18,33 @@ class Navigate(Struct, frozen=True, tag="navigate"):
     url: str
 
 
-class FollowLogs(Struct, frozen=True, tag="logs"):
-    """`target` is "service:ID" or "task:ID", or "" to stop."""
+class ReadLogs(Struct, frozen=True, tag="logs"):
+    """`target` is "stack:NAME", "service:ID" or "task:ID", or "" to stop. The logs are followed unless `until` is set.
+
+    `text` selects the lines that contain it, each with `context` lines before and after. Updates repeat the `id`.
+    """
 
     target: str
+    id: int = 0
+    text: Annotated[str, Meta(max_length=1000)] = ""
+    context: Annotated[int, Meta(ge=0, le=100)] = 0
+    until: Annotated[float, Meta(ge=0)] = 0.0
+
+
+class PlanRequest(Struct, frozen=True, tag="plan"):
+    """Ask what an action would do. `number` is a count of replicas or a release, and `text` the reason for a lock."""
+
+    id: int
+    name: ActionName
+    target_id: str
+    number: Annotated[int, Meta(ge=0, le=_INT64_MAX)] = 0
+    text: str = ""
 
 
 class ActionRequest(Struct, frozen=True, tag="act"):
-    """`version` is the object's version that the user saw. It cannot be 0, which would skip the version check."""
+    """Carry out the plan that the user has seen: that of the tab's last `PlanRequest`, which had this id."""
 
-    name: ActionName
-    target_id: str
-    version: Annotated[int, Meta(ge=1, le=_INT64_MAX)]
-    replicas: Annotated[int, Meta(ge=0, le=_INT64_MAX)] | None = None
+    id: int
 
 
 class PageUpdate(Struct, frozen=True, tag="page"):
@@ -48,21 +62,40 @@ class PageUpdate(Struct, frozen=True, tag="page"):
 
 
 class LogUpdate(Struct, frozen=True, tag="logs"):
-    """With `restart`, the lines replace all earlier ones. `status` says why no more lines are arriving."""
+    """From a `restart` on, earlier lines and gaps are sent again. `status` says why no more lines are arriving.
 
-    target: str
-    lines: Sequence[LogLine] = ()
+    `gaps` say which lines are missing. At most `tail` stored lines or hits are sent, so there may be older ones.
+    """
+
+    id: int
+    lines: Sequence[ShownLine] = ()
+    gaps: Sequence[str] = ()
     restart: bool = False
+    tail: int = 0
     status: str = ""
 
 
+class Prediction(Struct, frozen=True, tag="prediction"):
+    """What the action's command would say before it acts. With an `error`, the command would fail."""
+
+    id: int
+    effect: str = ""
+    details: Sequence[str] = ()
+    warnings: Sequence[str] = ()
+    is_risky: bool = False
+    error: str = ""
+
+
 class ActionResult(Struct, frozen=True, tag="result"):
+    """`warnings` are those that the prediction did not have."""
+
     text: str
+    warnings: Sequence[str] = ()
     is_error: bool = False
 
 
-Incoming = Navigate | FollowLogs | ActionRequest
-Outgoing = PageUpdate | LogUpdate | ActionResult
+Incoming = Navigate | ReadLogs | PlanRequest | ActionRequest
+Outgoing = PageUpdate | LogUpdate | Prediction | ActionResult
 
 _decoder: Final[msgspec.json.Decoder[Incoming]] = msgspec.json.Decoder(Incoming)
 

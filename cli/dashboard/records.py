@@ -9,6 +9,7 @@ from typing import Any, Final, Generic, Literal, TypeVar
 
 from msgspec import Struct
 
+from pyswarm.cli.client.releases import ObjectDiff, ReleaseProgress
 from pyswarm.cli.records import NetworkList, ServiceRow, TaskList
 from pyswarm.cli.view.services.routes import RouteOverview
 from pyswarm.cli.view.table import Row
@@ -117,6 +118,28 @@ class WhyQuery(Query[control_pb2.Explanation], frozen=True):
 
 class ReleasesQuery(Query[StackHistory], frozen=True):
     stack: str
+
+
+class StacksQuery(Query[Mapping[str, StackHistory]], frozen=True):
+    """The histories of several stacks, by name. A stack that has been removed meanwhile is left out."""
+
+    stacks: tuple[str, ...]
+
+
+class ChangesQuery(Query[Sequence[ObjectDiff]], frozen=True):
+    """`pyswarm stack diff`. `submitted_at`, of the new release, tells it from one of an earlier stack of that name."""
+
+    stack: str
+    old: int
+    new: int
+    submitted_at: float
+
+
+class ProgressQuery(Query[ReleaseProgress], frozen=True):
+    """What `pyswarm stack wait` shows for an unfinished release."""
+
+    stack: str
+    number: int
 
 
 class SinglePointsQuery(Query[NodeLossReport], frozen=True):

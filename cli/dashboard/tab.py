@@ -9,21 +9,23 @@ from aiohttp import WSCloseCode, WSMsgType, web
 
 from pyswarm.cli.dashboard import pages
 from pyswarm.cli.dashboard.backend import Backend
-from pyswarm.cli.dashboard.logs import LogFollower
+from pyswarm.cli.dashboard.logs import LogReader
 from pyswarm.cli.dashboard.messages import (
     ActionRequest,
     ActionResult,
-    FollowLogs,
     Navigate,
     Outgoing,
     PageUpdate,
+    PlanRequest,
+    Prediction,
+    ReadLogs,
     encode_message,
     parse_message,
 )
 from pyswarm.cli.dashboard.mirror import error_text
-from pyswarm.cli.dashboard.perform import perform
+from pyswarm.cli.dashboard.operations import PlannedAction, apply_action, plan_action
 from pyswarm.common.clock import SYSTEM_CLOCK
-from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.errors import FailedPrecondition, SwarmError
 
 FRAME_SECONDS: Final = 0.25
 IDLE_SECONDS: Final = 5.0
@@ -38,6 +40,7 @@ class Tab:
         self._backend = backend
         self._socket = socket
         self._sent: Mapping[str, str] = {}
+        self._planned: PlannedAction | None = None
         self._tasks: dict[type, asyncio.Task[None]] = {}
 
     async def run(self) -> None:
@@ -65,15 +68,17 @@ class Tab:
                 return
             if isinstance(request, ActionRequest):
                 # Not cancelled with the tab or by the next request: the user has confirmed it.
-                actions.create_task(self._act(request))
+                planned, self._planned = self._planned, None
+                actions.create_task(self._act(planned if planned and planned.request.id == request.id else None))
                 continue
             if previous := self._tasks.pop(type(request), None):
                 previous.cancel()
             if isinstance(request, Navigate):
                 self._tasks[Navigate] = group.create_task(self._show(request.url))
+            elif isinstance(request, PlanRequest):
+                self._tasks[PlanRequest] = group.create_task(self._plan(request))
             elif request.target:
-                follower = LogFollower(self._backend, request.target, self._send)
-                self._tasks[FollowLogs] = group.create_task(follower.run())
+                self._tasks[ReadLogs] = group.create_task(LogReader(self._backend, request, self._send).run())
 
     async def _show(self, url: str) -> None:
         backend, request = self._backend, pages.parse_url(url)
@@ -102,9 +107,20 @@ class Tab:
                 return
             await backend.changed.wait(backend.changed.count, timeout_seconds=seconds_left)
 
-    async def _act(self, action: ActionRequest) -> None:
+    async def _plan(self, request: PlanRequest) -> None:
+        self._planned = None
         try:
-            result = ActionResult(await perform(self._backend.client, self._backend.viewer, action))
+            self._planned = await plan_action(self._backend.client, self._backend.viewer, request)
+        except SwarmError as error:
+            await self._send(Prediction(request.id, error=error_text(error)))
+        else:
+            await self._send(self._planned.prediction)
+
+    async def _act(self, planned: PlannedAction | None) -> None:
+        try:
+            if planned is None:
+                raise FailedPrecondition("Nothing was done, because no plan was shown", remedy="Open the dialog again.")
+            result = await apply_action(self._backend.client, self._backend.viewer, planned)
         except SwarmError as error:
             result = ActionResult(error_text(error), is_error=True)
         with suppress(ConnectionError, TimeoutError):  # the script tells the user that the result is unknown

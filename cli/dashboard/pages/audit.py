@@ -18,7 +18,7 @@ _COLUMNS: Final = (
     Column("Time", "time"),
     Column("User", "name"),
     Column("Action", "nowrap"),
-    Column("Object"),
+    Column("Object", "long"),
     Column("Result", "nowrap"),
     Column("Details", "wide muted"),
 )

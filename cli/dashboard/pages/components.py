@@ -11,11 +11,13 @@ from pyswarm.cli.dashboard.actions import Action
 from pyswarm.cli.dashboard.pages.status import Status
 from pyswarm.cli.dashboard.pages.urls import Request, service_url
 from pyswarm.cli.dashboard.records import PAGE_ROWS, ClusterView, Result
-from pyswarm.common.values.human import natural_key
+from pyswarm.common.values.human import natural_key, plural
+from pyswarm.proto.errors import Problem
 
 T = TypeVar("T")
 
 _SERVICES_SHOWN: Final = 5
+_WARNINGS_MAX: Final = 10
 
 
 class Content(Struct, frozen=True):
@@ -227,7 +229,24 @@ def loaded(result: Result[T], subject: str, show: Callable[[T], h.Node]) -> h.No
 def failure(summary: str, error: str) -> h.Node:
     if not error:
         return None
-    return h.p(".notice.status.warn")[h.span[h.strong[summary], " ", with_code(error[0].upper() + error[1:])]]
+    return h.p(".notice.status.warn")[h.span[h.strong[summary], " ", with_code(sentence(error))]]
+
+
+def warnings(problems: Sequence[Problem | str]) -> h.Node:
+    """Return the warnings that a command prints below the same list."""
+    texts = [sentence(str(problem)) for problem in problems[:_WARNINGS_MAX]]
+    if len(problems) > len(texts):
+        texts.append(f"And {plural(len(problems) - len(texts), 'more warning')}.")
+    return [h.p(".notice.status.warn")[h.span[with_code(text)]] for text in texts]
+
+
+def sentence(text: str) -> str:
+    return text[:1].upper() + text[1:]
+
+
+def bounded_list(items: Sequence[h.Node], limit: int) -> h.Node:
+    more = h.li(".muted")[f"and {len(items) - limit:,} more"] if len(items) > limit else None
+    return h.ul(".lines")[[h.li[item] for item in items[:limit]], more]
 
 
 def empty(title: str, hint: h.Node = None) -> h.Node:

@@ -9,7 +9,7 @@ from pyswarm.cli.dashboard.pages import components as ui
 from pyswarm.cli.dashboard.pages.components import Column, Content
 from pyswarm.cli.dashboard.pages.figures import clock_text, clock_time
 from pyswarm.cli.dashboard.pages.status import Status, Tone
-from pyswarm.cli.dashboard.pages.urls import Request, node_url, service_url, task_url
+from pyswarm.cli.dashboard.pages.urls import Request, node_url, service_url, stack_url, task_url
 from pyswarm.cli.dashboard.records import LIST_ENTRIES_MAX, ClusterView, EventsQuery, Query
 from pyswarm.cli.view.services.proxy_objects import is_proxy_event, is_routine_proxy_event
 from pyswarm.common.values.image_reference import without_digest
@@ -119,6 +119,8 @@ def _object(view: ClusterView, event: ClusterEvent) -> h.Node:
         name = f"{service}.{attributes['node']}" if slot in view.nodes and "node" in attributes else name
     elif event.type == "service" and event.id in view.services:
         url = service_url(name)
+    elif event.type == "stack" and event.action != "remove":
+        url = stack_url(name)
     elif event.type == "node" and event.id in view.nodes:
         url = node_url(event.id)
     return [h.span(".kind")[event.type], h.a(href=url)[name] if url else name]

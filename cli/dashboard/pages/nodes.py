@@ -1,6 +1,6 @@
 """The list of nodes with their usage and reservations, the single points of failure, and the managers' Raft status."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 import htpy as h
@@ -12,9 +12,11 @@ from pyswarm.cli.dashboard.pages.urls import Request, node_url
 from pyswarm.cli.dashboard.pages.usage import gauge_bar, gauge_legend, latest, node_gauges, usage_failure
 from pyswarm.cli.dashboard.records import ClusterView, Query, RaftQuery, SinglePointsQuery, Usage, UsageQuery
 from pyswarm.cli.view.cluster.node_loss import NO_SINGLE_POINT, loss_summary, unchecked_text
-from pyswarm.cli.view.cluster.nodes import plain_label
+from pyswarm.cli.view.cluster.nodes import node_warnings, plain_label
 from pyswarm.cli.view.cluster.raft import HELD, RAFT_COLUMNS, quorum_text, why_no_quorum
+from pyswarm.cli.view.cluster.unreachable_managers import unreachable_manager_warnings
 from pyswarm.common.rules.node_names import node_name
+from pyswarm.proto.errors import Problem
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.states import Role
 
@@ -52,6 +54,7 @@ def content(view: ClusterView, request: Request) -> Content:
     tools = [ui.choices(request, _FILTERS), ui.text_filter(request, "Filter by name or label")]
     sections = {
         "heading": ui.heading("Nodes", h.span(".count")[f"{len(nodes):,}"], tools=tools),
+        "warnings": ui.warnings(_warnings(view, nodes)),
         "list": [usage_failure(view.result(_USAGE)), ui.card(None, body), gauge_legend() if nodes else None],
         "raft": raft_card(view),
         "single-points": _single_points_card(view),
@@ -64,6 +67,12 @@ def node_matches(query: str, node: Node, *other_texts: str) -> bool:
         return True
     labels = (f"{key}={value}" for key, value in node.spec.labels.items())
     return ui.matches(query, node.spec.name, node.description.hostname, node.status.addr, *labels, *other_texts)
+
+
+def _warnings(view: ClusterView, nodes: Sequence[Node]) -> list[Problem | str]:
+    statuses = (node.manager_status for node in view.nodes.values())
+    leader_addr = next((status.addr for status in statuses if status and status.leader), "")
+    return [*unreachable_manager_warnings(nodes, leader_addr), *node_warnings(nodes)]
 
 
 def raft_card(view: ClusterView) -> h.Node:

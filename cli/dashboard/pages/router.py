@@ -17,6 +17,8 @@ from pyswarm.cli.dashboard.pages import (
     search,
     service,
     services,
+    stack,
+    stacks,
     task,
     volumes,
 )
@@ -41,6 +43,8 @@ class _PageModule(Protocol):
 
 _MODULES: Final[Mapping[PageName, _PageModule]] = {
     "overview": overview,
+    "stacks": stacks,
+    "stack": stack,
     "services": services,
     "service": service,
     "task": task,
@@ -56,6 +60,7 @@ _MODULES: Final[Mapping[PageName, _PageModule]] = {
 }
 _NAVIGATION: Final[tuple[tuple[PageName, ...], ...]] = (
     ("overview",),
+    ("stacks", "stack"),
     ("services", "service", "task"),
     ("nodes", "node"),
     ("routes",),

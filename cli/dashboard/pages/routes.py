@@ -21,7 +21,9 @@ from pyswarm.cli.view.services.routes import (
     certificate_source,
     certificate_state,
     expiry_date,
+    path_warnings,
 )
+from pyswarm.common.validation.route_inheritance import is_closed
 from pyswarm.common.values.human import ago, human_duration
 from pyswarm.common.values.route_options import format_options
 from pyswarm.proto.model.routes import CertificateStatus
@@ -29,12 +31,12 @@ from pyswarm.proto.model.routes import CertificateStatus
 _ROUTES: Final = RoutesQuery(with_traffic=True)
 _COLUMNS: Final = (
     Column("Route", "name"),
-    Column("Service", "labeled nowrap"),
+    Column("Service", "labeled long"),
     Column("Requests/min", "number"),
     Column("5xx/min", "number"),
     Column("p95", "number"),
     Column("Certificate", "nowrap"),
-    Column("Expires", "labeled nowrap"),
+    Column("Expires", "labeled"),
     Column("Source", "labeled"),
     Column("Details", "wide muted"),
 )
@@ -59,13 +61,16 @@ def content(view: ClusterView, request: Request) -> Content:
         ui.stack_filter(view, request),
         ui.text_filter(request, "Filter routes"),
     ]
-    warnings = task_warnings(result.value.proxy_tasks if result.value else (), with_traffic=True)
+    overview = result.value or RouteOverview()
+    warnings = [
+        *path_warnings(overview, routes_of_stack(view, overview, request.stack)),
+        *overview.warnings,
+        *task_warnings(overview.proxy_tasks, with_traffic=True),
+    ]
     sections = {
         "heading": ui.heading("Routes", tools=tools),
-        "proxy": ui.failure(
-            "Routes are not served.", "".join(map(str, result.value.proxy_warnings)) if result.value else ""
-        ),
-        "tasks": [ui.failure("Check the proxy.", warning.replace("\n", ". ")) for warning in warnings],
+        "proxy": ui.failure("Routes are not served.", "".join(map(str, overview.proxy_warnings))),
+        "tasks": ui.warnings(warnings),
         "list": ui.card(None, ui.loaded(result, "the routes", lambda overview: _routes(view, request, overview))),
     }
     return Content("Routes", sections)
@@ -109,6 +114,8 @@ def _texts(report: RouteReport, now: float) -> list[str]:
 
 
 def _backend_problem(report: RouteReport) -> str:
+    if is_closed(report.route):
+        return "It is closed, because it cannot inherit."
     return ". ".join(filter(None, (report.port_problem, report.port_remedy))) or report.outage
 
 
@@ -150,4 +157,4 @@ def _expiry(certificate: CertificateStatus | None, now: float) -> h.Node:
         return None
     remaining = certificate.expires_at - now
     relative = f"in {human_duration(remaining)}" if remaining > 0 else ago(certificate.expires_at, now)
-    return [expiry_date(certificate), " ", h.span(".muted")[f"({relative.lower()})"]]
+    return [h.span(".date")[expiry_date(certificate)], " ", h.span(".muted")[f"({relative.lower()})"]]

@@ -11,7 +11,7 @@ from pyswarm.cli.dashboard.pages.components import Content
 from pyswarm.cli.dashboard.pages.events import event_list
 from pyswarm.cli.dashboard.pages.spec import spec_panel
 from pyswarm.cli.dashboard.pages.status import Status, service_status
-from pyswarm.cli.dashboard.pages.urls import Request, service_url
+from pyswarm.cli.dashboard.pages.urls import Request, service_url, stack_url
 from pyswarm.cli.dashboard.pages.usage import history_plot, latest, measured, sampled_share, tile, usage_failure
 from pyswarm.cli.dashboard.pages.why import why_panel, why_summary
 from pyswarm.cli.dashboard.records import (
@@ -58,7 +58,7 @@ def content(view: ClusterView, request: Request) -> Content:
     status = service_status(row, view.tasks_of_service(service.id))
     trail = [("Services", Request("services").url)]
     if service.stack:
-        trail.append((service.stack, Request("services", stack=service.stack).url))
+        trail.append((service.stack, stack_url(service.stack)))
     buttons = ui.action_buttons(service_actions(view, service))
     sections = {
         "heading": [ui.heading(name, ui.badge(status), trail=trail, tools=buttons), _facts(view, row)],

@@ -7,11 +7,11 @@ from typing import Any, Final
 import htpy as h
 
 from pyswarm.cli.dashboard.pages import components as ui
-from pyswarm.cli.dashboard.pages import crashes, links, releases
+from pyswarm.cli.dashboard.pages import crashes, links
 from pyswarm.cli.dashboard.pages.charts import meter
 from pyswarm.cli.dashboard.pages.components import Column, Content
 from pyswarm.cli.dashboard.pages.status import is_updating, service_status
-from pyswarm.cli.dashboard.pages.urls import Request, service_url
+from pyswarm.cli.dashboard.pages.urls import Request, service_url, stack_url
 from pyswarm.cli.dashboard.pages.usage import latest, usage_cells, usage_failure
 from pyswarm.cli.dashboard.records import ClusterView, Query, Usage, UsageQuery
 from pyswarm.cli.records import ServiceRow
@@ -36,27 +36,28 @@ _COLUMNS: Final = (
 def needs(view: ClusterView, request: Request) -> list[Query[Any]]:
     rows = ui.page_of(_selected_rows(view, request), request)
     statuses = (service_status(row, view.tasks_of_service(row.service.id)) for row in rows)
-    return [_USAGE, *crashes.needs(statuses), *links.needs(row.service for row in rows), *releases.needs(request.stack)]
+    return [_USAGE, *crashes.needs(statuses), *links.needs(row.service for row in rows)]
 
 
 def content(view: ClusterView, request: Request) -> Content:
-    rows = _selected_rows(view, request)
-    if rows:
-        grouped = _grouped_rows(view, ui.page_of(rows, request), latest(view.result(_USAGE)))
-        body: h.Node = [ui.table(_COLUMNS, grouped), ui.pager(request, len(rows))]
-    else:
-        body = ui.no_matches(request, "services") if view.services else no_services(view)
     tools = [
         ui.choices(request, {"": "All", "problems": "Problems"}),
         ui.stack_filter(view, request),
         ui.text_filter(request, "Filter services"),
     ]
-    sections = {
-        "heading": ui.heading("Services", h.span(".count")[f"{len(rows):,}"], tools=tools),
-        "list": [usage_failure(view.result(_USAGE)), ui.card(None, body)],
-        "releases": releases.releases_card(view, request.stack),
-    }
-    return Content("Services", sections)
+    count = h.span(".count")[f"{len(_selected_rows(view, request)):,}"]
+    return Content(
+        "Services", {"heading": ui.heading("Services", count, tools=tools), "list": service_list(view, request)}
+    )
+
+
+def service_list(view: ClusterView, request: Request) -> h.Node:
+    if rows := _selected_rows(view, request):
+        grouped = _grouped_rows(view, ui.page_of(rows, request), latest(view.result(_USAGE)))
+        body: h.Node = [ui.table(_COLUMNS, grouped), ui.pager(request, len(rows))]
+    else:
+        body = ui.no_matches(request, "services") if view.services else no_services(view)
+    return [usage_failure(view.result(_USAGE)), ui.card(None, body)]
 
 
 def no_services(view: ClusterView) -> h.Node:
@@ -119,7 +120,7 @@ def _grouped_rows(view: ClusterView, rows: Sequence[ServiceRow], usage: Usage) -
         if has_stacks:
             yield h.tr(".group", data_key=f"stack:{stack}")[
                 h.th(colspan=len(_COLUMNS), scope="rowgroup", data_note=plural(len(members), "service"))[
-                    stack or "Not in a stack"
+                    h.a(href=stack_url(stack))[stack] if stack else "Not in a stack"
                 ]
             ]
         yield from (_row(view, row, usage) for row in members)

@@ -6,7 +6,8 @@ from typing import Final
 import htpy as h
 from msgspec.structs import replace
 
-from pyswarm.cli.dashboard.pages.components import card, empty, facts
+from pyswarm.cli.dashboard.pages.changes import in_words
+from pyswarm.cli.dashboard.pages.components import bounded_list, card, empty, facts
 from pyswarm.cli.dashboard.records import ClusterView
 from pyswarm.cli.records import ServiceRow
 from pyswarm.cli.view.pretty import Field
@@ -58,16 +59,4 @@ def _changes(service: Service) -> h.Node:
     lines = differences(service.previous_spec, service.spec)
     if not lines:
         return empty("No differences", "The last update changed nothing.")
-    more = [("…", f"and {len(lines) - _ENTRIES_MAX:,} more")] if len(lines) > _ENTRIES_MAX else []
-    return facts([*map(_change, lines[:_ENTRIES_MAX]), *more], "fields changes")
-
-
-def _change(line: str) -> tuple[str, h.Node]:
-    path, _, change = line.partition(": ")
-    name = path.removeprefix("task_template.").replace("container_spec.", "")
-    if change.count(" -> ") != 1:
-        return name, change
-    # A changed entry of a map reads `KEY changed: OLD -> NEW`.
-    key, separator, values = change.rpartition(" changed: ")
-    old, _, new = values.partition(" -> ")
-    return f"{name} {key}" if separator else name, [h.del_[old], " → ", h.ins[new]]
+    return h.div(".prose")[bounded_list(in_words(lines), _ENTRIES_MAX)]

@@ -1,18 +1,20 @@
-"""Summarize a service, task or node as one status. Each tone has a shape and a colour in the style sheet."""
+"""Summarize an object, such as a service, as one status. Each tone has a shape and a colour in the style sheet."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final, Literal
 
 from msgspec import Struct
 
-from pyswarm.cli.dashboard.records import Restarts, TaskCounts
+from pyswarm.cli.dashboard.records import ClusterView, Restarts, TaskCounts
 from pyswarm.cli.records import ServiceRow
 from pyswarm.cli.view.cluster.nodes import network_problems
 from pyswarm.cli.view.services.tasks import state_name
+from pyswarm.common.rules.releases import describe_phase
 from pyswarm.common.rules.tasks.task_waits import task_error, wait_reason
 from pyswarm.common.values.human import plural
 from pyswarm.proto.model.health import HealthReason, HealthState
 from pyswarm.proto.model.objects import Node, Service, Task
+from pyswarm.proto.model.releases import Phase, ReleaseStatus
 from pyswarm.proto.model.states import Availability, NodeState, Reachability, TaskState, UpdateState
 
 Tone = Literal["ok", "done", "busy", "idle", "warn", "bad"]
@@ -40,6 +42,15 @@ _LABELS: Final[Mapping[str, str]] = {
     HealthReason.JOB_FAILED: "Failed",
 }
 """The reasons that say more than their state."""
+_WORST_FIRST: Final[tuple[Tone, ...]] = ("bad", "warn", "busy", "ok", "idle", "done")
+_NAMES_SHOWN: Final = 3
+_PHASE_TONES: Final[Mapping[str, Tone]] = {
+    Phase.SUCCEEDED: "done",
+    Phase.SUPERSEDED: "idle",
+    Phase.UNDOING: "warn",
+    Phase.UNDONE: "warn",
+    Phase.FAILED: "bad",
+}
 
 
 class Status(Struct, frozen=True):
@@ -71,6 +82,21 @@ def service_status(row: ServiceRow, tasks: TaskCounts) -> Status:
         return _restart_status(tone, label, tasks.restarts)
     has_ended = health.reason in (HealthReason.KEEPS_EXITING, HealthReason.GIVEN_UP, HealthReason.UNSTABLE)
     return Status(tone, label, health.text, health.task_id if has_ended else "")
+
+
+def stack_status(view: ClusterView, rows: Sequence[ServiceRow]) -> Status:
+    """Return the status of the stack's worst service, and name the services that have it."""
+    statuses = {row.spec.name: service_status(row, view.tasks_of_service(row.service.id)) for row in rows}
+    worst = min(statuses.values(), key=lambda status: _WORST_FIRST.index(status.tone))
+    names = [
+        name for name, status in statuses.items() if status.label == worst.label and worst.tone in _WORST_FIRST[:3]
+    ]
+    more = f" and {len(names) - _NAMES_SHOWN:,} more" if len(names) > _NAMES_SHOWN else ""
+    return Status(worst.tone, worst.label, ", ".join(names[:_NAMES_SHOWN]) + more)
+
+
+def release_status(status: ReleaseStatus) -> Status:
+    return Status(_PHASE_TONES.get(status.phase, "busy"), describe_phase(status).capitalize())
 
 
 def is_updating(service: Service) -> bool:

@@ -7,6 +7,8 @@ from msgspec import Struct
 
 PageName = Literal[
     "overview",
+    "stacks",
+    "stack",
     "services",
     "service",
     "task",
@@ -22,14 +24,30 @@ PageName = Literal[
     "unknown",
 ]
 
-_LIST_PAGES: tuple[PageName, ...] = ("services", "routes", "nodes", "volumes", "resources", "events", "audit", "search")
+_LIST_PAGES: tuple[PageName, ...] = (
+    "stacks",
+    "services",
+    "routes",
+    "nodes",
+    "volumes",
+    "resources",
+    "events",
+    "audit",
+    "search",
+)
 _LISTS: Final[dict[str, PageName]] = {"": "overview", **{page: page for page in _LIST_PAGES}}
-_DETAILS: Final[dict[str, PageName]] = {"services": "service", "tasks": "task", "nodes": "node", "configs": "config"}
+_DETAILS: Final[dict[str, PageName]] = {
+    "stacks": "stack",
+    "services": "service",
+    "tasks": "task",
+    "nodes": "node",
+    "configs": "config",
+}
 _PAGE_DIGITS_MAX: Final = 6
 
 
 class Request(Struct, frozen=True):
-    """`name` is a service's name, or another object's id. `show` is a list's filter, such as a state or a type."""
+    """`name` is a stack's or service's name, or another object's id. `show` is a list's filter, such as a state."""
 
     page: PageName = "overview"
     name: str = ""
@@ -70,6 +88,10 @@ def parse_url(url: str) -> Request:
         query=parameters.get("q", ""),
         page_number=max(1, int(number)) if is_number else 1,
     )
+
+
+def stack_url(name: str, tab: str = "") -> str:
+    return Request("stack", name, tab).url
 
 
 def service_url(name: str, tab: str = "") -> str:

@@ -10,9 +10,13 @@ from pyswarm.cli.dashboard.pages.figures import age
 from pyswarm.cli.dashboard.pages.status import Status, Tone
 from pyswarm.cli.dashboard.pages.urls import Request, node_url
 from pyswarm.cli.dashboard.records import PAGE_ROWS, BackupsQuery, ClusterView, NodeVolumes, NodeVolumesQuery, Query
+from pyswarm.cli.view.node_storage import with_managed_volumes
 from pyswarm.cli.view.volumes.backup_problems import BackupOverview, cluster_volume_problems
 from pyswarm.cli.view.volumes.cluster_volumes import standby_summary, state_summary, usage_summary
 from pyswarm.cli.view.volumes.managed_volumes import VolumeReport, activity, last_backup_at
+from pyswarm.cli.view.volumes.retained_copies import old_copy_warnings
+from pyswarm.common.docker_api.filters import Filters
+from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.values.human import natural_key, plural, size
 from pyswarm.proto.model.volumes import BackupTarget
 
@@ -20,7 +24,7 @@ _TABS: Final = ("managed", "local")
 _FAILURES_SHOWN: Final = 5
 _LOCAL_COLUMNS: Final = (
     Column("Volume", "name"),
-    *(Column(heading, "labeled") for heading in ("Node", "Status", "Driver", "Size", "Services")),
+    *(Column(heading, "labeled") for heading in ("Node", "Status", "Driver", "Size", "Backup", "Services")),
 )
 _VOLUME_COLUMNS: Final = (
     Column("Volume", "name"),
@@ -59,7 +63,7 @@ _STATES: Final[dict[str, tuple[Tone, str]]] = {
 
 
 def needs(view: ClusterView, request: Request) -> list[Query[Any]]:
-    queries: list[Query[Any]] = [] if request.tab == "local" else [BackupsQuery()]
+    queries: list[Query[Any]] = [BackupsQuery()]
     if _current_tab(view, request) == "local":
         queries.append(NodeVolumesQuery(request.show == "sizes"))
     return queries
@@ -75,6 +79,7 @@ def content(view: ClusterView, request: Request) -> Content:
     sections = {
         "heading": ui.heading("Volumes", tools=tools),
         "tabs": ui.tabs(request, "managed", _TABS, is_first_default=False),
+        "warnings": ui.warnings(old_copy_warnings(result.value.volumes if result.value else (), now=view.now)),
         "list": ui.card(None, ui.loaded(result, "the volumes", lambda overview: _volumes(view, request, overview))),
         "targets": ui.card("Backup targets", target_table) if targets else None,
         "footnote": h.p(".footnote")[
@@ -102,8 +107,8 @@ def _current_tab(view: ClusterView, request: Request) -> str:
 def _local_content(view: ClusterView, request: Request) -> Content:
     query = NodeVolumesQuery(request.show == "sizes")
     tools = [ui.choices(request, {"": "List", "sizes": "Measure sizes"}), ui.text_filter(request, "Filter volumes")]
-    body = ui.loaded(view.result(query), "the nodes' volumes", lambda volumes: _local_volumes(request, volumes))
-    note = "Measuring reads every directory of every volume, so it is slow and is repeated only every 10 minutes."
+    body = ui.loaded(view.result(query), "the nodes' volumes", lambda volumes: _local_volumes(view, request, volumes))
+    note = "Measuring reads every directory of every volume, so it is repeated only every 10 minutes."
     sections = {
         "heading": ui.heading("Volumes", tools=tools),
         "tabs": ui.tabs(request, "local", _TABS, is_first_default=False),
@@ -113,21 +118,36 @@ def _local_content(view: ClusterView, request: Request) -> Content:
     return Content("Local volumes", sections)
 
 
-def _local_volumes(request: Request, volumes: NodeVolumes) -> h.Node:
+def _local_volumes(view: ClusterView, request: Request, volumes: NodeVolumes) -> h.Node:
     failures = [ui.failure(f"{node} is not listed.", error) for node, error in volumes.failures[:_FAILURES_SHOWN]]
     if len(volumes.failures) > _FAILURES_SHOWN:
         failures.append(ui.failure("The list is incomplete.", f"It lacks {plural(len(volumes.failures), 'node')}."))
+    backups = view.result(BackupsQuery())
+    local_reports = [report for report in (backups.value or BackupOverview()).volumes if not report.volume.cluster]
+    node_names = {id: node_name(node) for id, node in view.nodes.items()}
+    rows = with_managed_volumes(list(volumes.rows), local_reports, node_names, Filters(), now=view.now)
+    no_backup = "" if backups.value is None else "none"
     entries = (
         Entry(
             f"{row['NodeID']} {row['Name']}",
             row["Name"],
-            (row["Node"], row["Status"], row["Driver"], "" if row["SizeBytes"] is None else row["Size"]),
+            (
+                row["Node"],
+                row["Status"],
+                row["Driver"],
+                "" if row["SizeBytes"] is None else row["Size"],
+                row["Backup"] or no_backup,
+            ),
             row["Services"].split(",") if row["Services"] else (),
         )
-        for row in volumes.rows
+        for row in rows
     )
     noun = "local volumes on the other nodes" if failures else "local volumes"
-    return [failures, ui.listing(request, noun, _LOCAL_COLUMNS, entries)]
+    return [
+        failures,
+        ui.failure("Could not load the backups.", backups.error),
+        ui.listing(request, noun, _LOCAL_COLUMNS, entries),
+    ]
 
 
 def _volumes(view: ClusterView, request: Request, overview: BackupOverview) -> h.Node:

@@ -8,21 +8,24 @@
 //   data-row              a row that j and k stop at; it is a link or has one
 //   data-shortcut         is clicked by that key: in the focused row, or else outside all rows
 //   data-action           a button with the attributes of `Action` in cli/dashboard/actions.py
-//   data-logs             an empty element for the logs of "service:ID" or "task:ID"
+//   data-logs             an empty element for the logs of "stack:NAME", "service:ID" or "task:ID"
 //   data-help             opens the list of keys
 // They set `data-connection` on the body: connecting, live, stale (no managers), lost (no server) or locked (no key).
 
-import { confirmAction, connectionClosed, showResult } from "./actions.js";
+import { confirmAction, connectionClosed, showPrediction, showResult } from "./actions.js";
 import { connect, reportData, send } from "./connection.js";
 import { applyFragments } from "./fragments.js";
 import { moveFocus, showHelp } from "./keys.js";
 import { receiveLogs, syncLogs } from "./logs.js";
 
 const TYPING_MS = 150;
+const SCROLL_MS = 200; // browsers limit how often the history may be written
 
 let shownUrl = null;
 let onArrival = null; // runs once the requested page is shown
 let typingTimer = 0;
+let wantedScrollY = history.state?.scrollY ?? null; // until the page is long enough, or the user moves
+let scrollTimer = 0;
 
 const currentUrl = () => location.pathname + location.search;
 
@@ -39,7 +42,20 @@ function showPage({ url, title, fragments, ids, outage, age_seconds: ageSeconds 
   if (url === currentUrl()) {
     onArrival?.();
     onArrival = null;
+    restoreScroll();
   }
+}
+
+/** A list arrives after the page around it, so this is repeated with each update until the place exists. */
+function restoreScroll() {
+  if (wantedScrollY === null) return;
+  scrollTo(0, wantedScrollY);
+  if (Math.abs(scrollY - wantedScrollY) < 1) wantedScrollY = null;
+}
+
+function saveScroll() {
+  clearTimeout(scrollTimer);
+  if (wantedScrollY === null && currentUrl() === shownUrl) history.replaceState({ scrollY }, "");
 }
 
 function navigate(url, { replace = false } = {}) {
@@ -47,9 +63,10 @@ function navigate(url, { replace = false } = {}) {
   const isOtherPage = url.pathname !== location.pathname;
   const isOtherPart = url.searchParams.get("page") !== new URLSearchParams(location.search).get("page");
   if (url.href !== location.href) {
-    history.replaceState({ scrollY }, "");
+    saveScroll();
     history[replace ? "replaceState" : "pushState"](null, "", url);
   }
+  wantedScrollY = null;
   onArrival = () => {
     const anchor = url.hash && document.getElementById(url.hash.slice(1));
     if (anchor) anchor.scrollIntoView();
@@ -95,11 +112,20 @@ document.addEventListener("keydown", ({ key, target }) => {
 });
 
 history.scrollRestoration = "manual";
+addEventListener("scroll", () => {
+  clearTimeout(scrollTimer);
+  scrollTimer = setTimeout(saveScroll, SCROLL_MS);
+});
+addEventListener("beforeunload", saveScroll);
+for (const name of ["wheel", "touchstart", "keydown", "pointerdown"]) {
+  addEventListener(name, () => (wantedScrollY = null), { passive: true });
+}
 addEventListener("popstate", ({ state }) => {
   if (currentUrl() === shownUrl && !onArrival) return; // only the anchor has changed
   clearTimeout(typingTimer);
   document.activeElement?.blur(); // a focused field would keep its text
-  onArrival = () => scrollTo(0, state?.scrollY ?? 0);
+  onArrival = () => {};
+  wantedScrollY = state?.scrollY ?? 0;
   requestPage();
 });
 
@@ -111,5 +137,6 @@ connect({
   close: connectionClosed,
   page: showPage,
   logs: receiveLogs,
+  prediction: showPrediction,
   result: showResult,
 });

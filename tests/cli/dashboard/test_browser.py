@@ -6,15 +6,28 @@ tests/e2e/operations/dashboard_*.py add every role, a lab with real tasks, and a
 import re
 import signal
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
 from lib.managers.access_api import in_stack, label_of
 from lib.managers.still_cluster import StillCluster, running, still_cluster
-from lib.monitoring.dashboard import Dashboard, chromium, dashboard, dom_nodes, visit, wait_for_connection
+from lib.monitoring import dashboard_samples as samples
+from lib.monitoring.dashboard import (
+    Dashboard,
+    chromium,
+    dashboard,
+    dom_nodes,
+    layout_faults,
+    visit,
+    wait_for_connection,
+)
+from lib.routes.route_samples import sample_routes
 from lib.specs.builders import a_node, a_revision, a_service, a_task
+from lib.volumes.backup_samples import ALL_VOLUMES
 from msgspec.structs import replace
 
+from pyswarm.cli.dashboard import pages
 from pyswarm.proto.model.objects import Config, UpdateStatus
 from pyswarm.proto.model.spec import ConfigSpec, ContainerSpec
 from pyswarm.proto.model.states import TaskState, UpdateState
@@ -22,6 +35,13 @@ from pyswarm.proto.model.states import TaskState, UpdateState
 pytestmark = pytest.mark.long
 
 MARKUP = '"\'><xss-probe a="</title></svg></script><img src=//other.test/x onerror=alert(1)>'
+SHOW_WITH_LONG_NAMES = """(fragments) => {
+    for (const [id, html] of fragments) document.getElementById(id).innerHTML = html;
+    const texts = document.createTreeWalker(document.querySelector("main"), NodeFilter.SHOW_TEXT);
+    const lengthen = (name) => name.padEnd(60, "longname");
+    const names = /\\b(shop|ops|wiki)\\w*|\\b([mw][1-3]|alice|offsite|orders)\\b/g;
+    while (texts.nextNode()) texts.currentNode.data = texts.currentNode.data.replace(names, lengthen);
+}"""
 
 
 @pytest.fixture(scope="module")
@@ -99,20 +119,20 @@ def test_updates_keep_focus_and_selection(cluster: StillCluster, server: Dashboa
     expect(tab.locator("[data-row]").first).to_contain_text("a-first-row")
 
 
-def test_an_action_is_confirmed_for_the_version_on_the_page(
+def test_an_action_is_confirmed_for_the_plan_in_its_dialog(
     cluster: StillCluster, server: Dashboard, tab: Any, expect: Any
 ):
     go(tab, server, "/services/shop_db")
-    button = tab.locator("[data-action=scale]")
-    button.press("Enter")
+    tab.locator("[data-action=scale]").press("Enter")
     tab.keyboard.type("7")
     expect(tab.locator("#confirm-question")).to_contain_text("on cluster cluster1")
     expect(tab.locator("#confirm-command")).to_contain_text("service scale shop_db=7")
-    cluster.change("service", "shop_db", update_status=UpdateStatus(UpdateState.COMPLETED))
-    expect(button).to_have_attribute("data-version", str(cluster.service("shop_db").version))
+    expect(tab.locator("#confirm-effect")).to_contain_text("until 7 run")
+    cluster.change("service", "shop_db", spec=in_stack("shop_db", replicas=4))
+    expect(tab.locator("[data-action=scale]")).to_have_attribute("data-number", "4")
     tab.keyboard.press("Enter")
     expect(tab.locator("#confirm-error")).to_contain_text("has changed since")
-    assert cluster.service("shop_db").spec.mode.replicated.replicas == 3
+    assert cluster.service("shop_db").spec.mode.replicated.replicas == 4
 
     tab.keyboard.press("Escape")
     tab.keyboard.press("Enter")  # the focus is back on the button
@@ -128,7 +148,7 @@ def test_logs_can_be_paused_and_searched_and_keep_5000_lines(
     status, lines = tab.locator(".logs-status"), tab.locator(".log-line")
     expect(status).to_have_text("0 lines")
     cluster.log("shop_web-1", b"\n".join(b"\x1b[32mline \x1b[1m%d" % number for number in range(5200)))
-    expect(status).to_have_text("5,000 lines")
+    expect(status).to_have_text("5,000 lines · older ones are not shown")
     assert (lines.first.text_content(), lines.last.locator(".bold.fg-2").text_content()) == ("line 200", "5199")
     assert dom_nodes(tab) <= 10_000
 
@@ -136,15 +156,50 @@ def test_logs_can_be_paused_and_searched_and_keep_5000_lines(
     cluster.log("shop_web-2", f"needle {MARKUP}".encode())
     expect(status).to_contain_text("paused, 1 new")
     assert lines.last.text_content() == "line 5199"
-    tab.locator(".logs-pause").click()
+
     tab.keyboard.type("/NEEDLE")
-    expect(status).to_have_text("1 of 5,000 lines")
-    assert tab.locator(".log-line:not([hidden])").all_text_contents() == [f"needle {MARKUP}"]
+    expect(status).to_have_text("0 hits")
+    cluster.log("shop_web-2", f"needle {MARKUP}".encode())
+    expect(tab.locator(".log-line.hit")).to_have_text(f"needle {MARKUP}")
+    expect(tab.locator(".mark")).to_have_text("needle")
 
     with tab.expect_download() as saving:
         tab.get_by_role("button", name="Download").click()
     assert saving.value.suggested_filename == "shop_web.log"
     assert re.fullmatch(rf"\S+Z shop_web.2@w2 \| needle {re.escape(MARKUP)}\n", saving.value.path().read_text())
+
+
+def test_names_of_60_characters_are_whole_and_readable_on_every_page(browser: Any):
+    routes = sample_routes(samples.NOW)
+    cluster = replace(samples.broken_cluster(), routes=routes, backups=ALL_VOLUMES)
+    faults = []
+    with browser.new_context() as context:
+        page = context.new_page()
+        page.set_content("<!doctype html><body data-connection=live><div id=app></div>")
+        page.add_style_tag(path=Path(pages.__file__).parents[1] / "static/dashboard.css")
+        requests = {(request.page, request.tab): request for request in cluster.requests()}.values()
+        for width in (1120, 375):  # the narrowest with tables, and a phone
+            page.set_viewport_size({"width": width, "height": 800})
+            for request in requests:
+                fragments = pages.render(cluster.view_for(request), request).fragments
+                page.evaluate(SHOW_WITH_LONG_NAMES, list(fragments.items()))
+                faults += [(request.url, width, fault) for fault in layout_faults(page)[:3]]
+    assert not faults, "\n".join(map(str, faults))
+
+
+def test_the_place_in_a_long_list_survives_a_reload_and_back(
+    cluster: StillCluster, server: Dashboard, tab: Any, expect: Any
+):
+    cluster.create(*(a_node(f"many{number}") for number in range(120)))
+    go(tab, server, "/events?show=node")
+    link = tab.get_by_role("link", name="many20", exact=True)
+    link.scroll_into_view_if_needed()
+    tab.reload()
+    expect(link).to_be_in_viewport()
+    link.click()
+    expect(tab.locator("h1")).to_have_text("many20")
+    tab.go_back()
+    expect(link).to_be_in_viewport()
 
 
 def test_markup_in_any_field_stays_text(cluster: StillCluster, server: Dashboard, tab: Any, expect: Any):
@@ -168,8 +223,8 @@ def test_markup_in_any_field_stays_text(cluster: StillCluster, server: Dashboard
     expect(tab.locator(".output")).to_have_text(MARKUP)
     go(tab, server, "/services/evil_web")
     tab.locator("[data-action=rollback]").click()
-    expect(tab.locator("#confirm-changes")).to_contain_text("<xss-probe")
-    expect(tab.locator("#confirm-changes li", has_text="env")).to_have_text("env: A removed")
+    expect(tab.locator("#confirm-details")).to_contain_text("<xss-probe")
+    expect(tab.locator("#confirm-details li", has_text="variable")).to_have_text("variable A removed")
     assert tab.locator("xss-probe").count() == 0
 
 

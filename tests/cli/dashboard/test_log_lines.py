@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from pyswarm.cli.dashboard.log_lines import LINE_BYTES_MAX, SEGMENTS_MAX, segments_of
+from pyswarm.cli.dashboard.log_lines import HIT_BYTES_MAX, LINE_BYTES_MAX, SEGMENTS_MAX, hit_segments, segments_of
 
 
 @pytest.mark.parametrize(
@@ -28,7 +28,18 @@ def test_a_line_is_split_by_its_colours(line: bytes, segments: object):
 
 
 def test_a_long_line_is_cut_and_says_so():
-    assert segments_of(b"x" * (LINE_BYTES_MAX + 7)) == (("x" * LINE_BYTES_MAX, ""), (" … 7 more bytes", "dim"))
+    assert segments_of(b"x" * (LINE_BYTES_MAX + 7)) == (
+        ("x" * LINE_BYTES_MAX, ""),
+        (" … 7 more bytes, which a search finds", "dim"),
+    )
+
+
+@pytest.mark.parametrize("before", [0, LINE_BYTES_MAX + 1, 3 * HIT_BYTES_MAX])
+@pytest.mark.parametrize("after", [0, 3 * HIT_BYTES_MAX])
+def test_a_hit_is_shown_wherever_it_is_in_its_line(before: int, after: int):
+    segments = hit_segments(b"x" * before + b"Need.le" + b"y" * after, "nEED.")
+    assert [text for text, classes in segments if classes == "mark"] == ["Need."]
+    assert any("bytes" in text for text, _ in segments) == (before + after > HIT_BYTES_MAX)
 
 
 def test_a_line_with_many_colours_keeps_its_text():

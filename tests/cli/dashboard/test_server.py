@@ -16,9 +16,13 @@ from lib.util.timeouts import TIMEOUT_SECONDS, eventually
 from pyswarm.cli.dashboard import logs, mirror, security, tab
 from pyswarm.cli.dashboard.backend import Backend, Options, open_backend
 from pyswarm.cli.dashboard.messages import parse_message
+from pyswarm.cli.dashboard.operations import OPERATIONS
+from pyswarm.cli.dashboard.records import SecretsQuery, Viewer
 from pyswarm.cli.dashboard.server import listening
 from pyswarm.cli.settings import Settings
+from pyswarm.proto.model.spec import NodeSpec
 from pyswarm.proto.model.states import Availability
+from pyswarm.proto.model.users import UserRole
 
 pytestmark = pytest.mark.long
 
@@ -58,8 +62,13 @@ def showing(text: str) -> Callable[[Any], bool]:
     return lambda message: any(text in html for html in message.get("fragments", {}).values())
 
 
-async def act(socket: aiohttp.ClientWebSocketResponse, name: str, subject: Any, **fields: Any) -> Any:
-    await socket.send_json({"type": "act", "name": name, "target_id": subject.id, "version": subject.version, **fields})
+async def plan(socket: aiohttp.ClientWebSocketResponse, name: str, target_id: str, **fields: Any) -> Any:
+    await socket.send_json({"type": "plan", "id": 1, "name": name, "target_id": target_id, **fields})
+    return await receive(socket, lambda message: message["type"] == "prediction")
+
+
+async def act(socket: aiohttp.ClientWebSocketResponse, plan_id: int = 1) -> Any:
+    await socket.send_json({"type": "act", "id": plan_id})
     return await receive(socket, lambda message: message["type"] == "result")
 
 
@@ -174,16 +183,20 @@ async def test_a_lost_quorum_is_shown_until_it_is_back(cluster: StillCluster, mo
 
 
 async def test_a_confirmed_action_is_completed_when_its_tab_is_gone(cluster: StillCluster):
-    service = cluster.service("shop_web")
-    scale = {"type": "act", "name": "scale", "target_id": service.id, "version": service.version, "replicas": 5}
+    scale = {"type": "plan", "id": 1, "name": "scale", "target_id": "shop_web", "number": 5}
+    is_planned = asyncio.Event()
 
     class ClosingSocket:
         async def __aiter__(self) -> AsyncIterator[aiohttp.WSMessage]:
             yield aiohttp.WSMessage(aiohttp.WSMsgType.TEXT, json.dumps(scale), None)
+            await is_planned.wait()
+            yield aiohttp.WSMessage(aiohttp.WSMsgType.TEXT, json.dumps({"type": "act", "id": 1}), None)
             raise ConnectionResetError
 
         async def send_str(self, _: str) -> None:
-            raise ConnectionResetError
+            if is_planned.is_set():
+                raise ConnectionResetError
+            is_planned.set()
 
     socket: Any = ClosingSocket()
     async with open_backend(Settings(cluster.paths), Options()) as backend:
@@ -191,40 +204,67 @@ async def test_a_confirmed_action_is_completed_when_its_tab_is_gone(cluster: Sti
     assert cluster.service("shop_web").spec.mode.replicated.replicas == 5
 
 
-async def test_an_action_applies_only_to_the_version_that_the_user_saw(cluster: StillCluster):
+async def test_an_action_applies_only_the_plan_that_the_user_saw_and_only_once(cluster: StillCluster):
     async with serve(cluster) as browser:
-        socket, seen, node = await browser.socket(), cluster.service("shop_web"), cluster.store.view.node("w1")
-        assert (await act(socket, "scale", seen, replicas=5))["text"] == "Scaling shop_web to 5."
-        assert (await act(socket, "drain", node))["text"] == "Draining w1."
+        first, second = await browser.socket(), await browser.socket()
+        await plan(first, "scale", "shop_web", number=1)
+        await plan(second, "scale", "shop_web", number=5)
+        assert (await act(second))["text"] == "Scaling shop_web to 5."
         version = cluster.store.view.version
-        for name, subject in [("scale", seen), ("restart", seen), ("rollback", seen), ("activate", node)]:
-            result = await act(socket, name, subject, replicas=1)
-            assert result["is_error"]
-            assert "has changed since" in result["text"]
+
+        assert "has changed since" in (await act(first))["text"]
+        assert "no plan was shown" in (await act(second))["text"]
+        await plan(second, "restart", "shop_web")
+        assert "no plan was shown" in (await act(second, plan_id=2))["text"]
         assert cluster.store.view.version == version
-        assert cluster.service("shop_web").spec.mode.replicated.replicas == 5
-        assert cluster.store.view.node("w1").spec.availability is Availability.DRAIN
+
+
+async def test_a_drain_is_refused_if_it_has_become_harmful_while_its_dialog_was_open(cluster: StillCluster):
+    async with serve(cluster) as browser:
+        socket = await browser.socket()
+        assert not (await plan(socket, "drain", "w1"))["is_risky"]
+        cluster.change("node", "w2", spec=NodeSpec(availability=Availability.PAUSE))
+        assert "there is a new warning" in (await act(socket))["text"]
+        assert cluster.store.view.node("w1").spec.availability is Availability.ACTIVE
+
+        assert "shop_web" in (await plan(socket, "drain", "w1"))["warnings"][0]
+        assert (await act(socket))["text"] == "Draining w1."
 
 
 async def test_read_only_is_enforced_by_the_server(cluster: StillCluster):
     async with serve(cluster, is_read_only=True) as browser:
         socket, version = await browser.socket(), cluster.store.view.version
-        for name, subject in [("restart", cluster.service("shop_web")), ("drain", cluster.store.view.node("w1"))]:
-            assert "--read-only" in (await act(socket, name, subject))["text"]
+        for name in OPERATIONS:
+            assert "--read-only" in (await plan(socket, name, "shop_web"))["error"]
+            assert (await act(socket))["is_error"]
         assert cluster.store.view.version == version
+
+
+async def test_results_that_were_read_with_other_rights_are_dropped(cluster: StillCluster):
+    async with serve(cluster) as browser:
+        backend, query = browser.backend, SecretsQuery()
+        backend.subscriptions.need("tab", [query])
+        await eventually(lambda: query in backend.subscriptions.results)
+        before = backend.subscriptions.results[query]
+
+        backend.mirror.viewer = Viewer("olga", UserRole.OPERATOR, ("shop",))
+        backend.mirror._on_change()
+        assert query not in backend.subscriptions.results
+        await eventually(lambda: backend.subscriptions.results.get(query, before) is not before)
+        backend.subscriptions.need("tab", [])
 
 
 async def test_a_malformed_message_closes_only_its_own_socket(cluster: StillCluster):
     async with serve(cluster) as browser:
         socket = await browser.socket()
-        await socket.send_json({"type": "act", "name": "drain", "target_id": "w1", "version": 0})
+        await socket.send_json({"type": "plan", "id": 1, "name": "scale", "target_id": "web", "number": -1})
         assert (await socket.receive())[:2] == (aiohttp.WSMsgType.CLOSE, aiohttp.WSCloseCode.UNSUPPORTED_DATA)
         await receive(await browser.open("/nodes"), showing("w1"))
 
 
 def test_damaged_messages_are_parsed_or_refused():
     rng = random.Random(179)
-    valid = json.dumps({"type": "act", "name": "scale", "target_id": "web", "version": 7, "replicas": 3})
+    valid = json.dumps({"type": "plan", "id": 7, "name": "scale", "target_id": "web", "number": 3})
     results = set()
     for _ in range(2000):
         at = rng.randrange(len(valid))

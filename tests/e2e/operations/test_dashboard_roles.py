@@ -138,10 +138,13 @@ def test_each_action_works_or_is_disabled_with_its_reason(managers: UserCluster,
             expect(page.locator("#confirm")).to_be_hidden()
             assert managers.snapshot.get(kind, id) == before
             continue
-        expect(page.locator(f"[data-action={action}]")).to_have_attribute("data-version", str(before.version))
         press_by_keyboard(page, action)
         expect(page.locator("#confirm-command")).to_contain_text(name)
-        page.keyboard.type("4") if action == "scale" else page.keyboard.press("Tab")
+        if action == "scale":
+            page.keyboard.type("4")
+        expect(page.locator("#confirm")).to_have_attribute("data-state", "planned")
+        if action != "scale":
+            page.keyboard.press("Tab")
         page.keyboard.press("Enter")
         expect(page.locator("#toast:not(.error)")).to_contain_text(name)
         assert HAS_HAPPENED[action](managers.snapshot.get(kind, id)), action
@@ -155,9 +158,10 @@ def test_enabling_a_disabled_button_changes_nothing(managers: UserCluster, open_
     page.locator("[data-action=restart]").evaluate(
         """(button, data) => { button.removeAttribute("aria-disabled"); Object.assign(button.dataset, data);
         button.click() }""",
-        {"target": service.id, "version": service.version, "command": ""},
+        {"target": service.id, "number": 0, "command": ""},
     )
-    page.locator("#confirm-submit").click()
+    if user == "viewer":  # anybody may plan
+        page.locator("#confirm-submit").click()
     expect(page.locator("#confirm-error")).to_contain_text("viewer" if user == "viewer" else "--read-only")
     assert managers.snapshot.service(service.id) == service
 

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from lib.util.timeouts import TIMEOUT_SECONDS
 
+from pyswarm.agent_runtime.kernel import numbers, syscalls
 from pyswarm.deploy.lab.lab import Lab
 
 _SERVER_CONFIG = """\
@@ -67,6 +68,21 @@ class Laptop:
         assert done.returncode == 1, done
         assert "Traceback" not in done.stderr
         return done.stderr
+
+
+@contextmanager
+def in_laptops_network(lab: Lab) -> Iterator[None]:
+    """Put this thread, and the processes that it starts, such as a browser, into the namespace of the lab's switch."""
+    assert lab.switch.process is not None
+    with (
+        open("/proc/thread-self/ns/net", "rb") as outside,
+        open(f"/proc/{lab.switch.process.pid}/ns/net", "rb") as inside,
+    ):
+        syscalls.syscall("setns", inside.fileno(), numbers.CLONE_NEWNET)
+        try:
+            yield
+        finally:
+            syscalls.syscall("setns", outside.fileno(), numbers.CLONE_NEWNET)
 
 
 @contextmanager

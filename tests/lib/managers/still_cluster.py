@@ -23,13 +23,15 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api.control.servicer import ControlServicer
 from pyswarm.manager.api.overview.servicer import OverviewServicer
+from pyswarm.manager.features.releases.progress_board import ProgressBoard
+from pyswarm.manager.features.releases.servicer import ReleasesServicer
 from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.model.object_union import Object
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.v1 import control_pb2_grpc, logs_pb2, logs_pb2_grpc, overview_pb2_grpc
+from pyswarm.proto.v1 import control_pb2_grpc, logs_pb2, logs_pb2_grpc, overview_pb2_grpc, releases_pb2_grpc
 
 _OBJECTS_OF_A_WRITE = 1000
 
@@ -48,6 +50,8 @@ class StillCluster(logs_pb2_grpc.LogsServicer):
         control = ControlServicer(writer=self._writer, entropy=SYSTEM_ENTROPY, **parts, features=FEATURES)
         control_pb2_grpc.add_ControlServicer_to_server(control, server)
         overview_pb2_grpc.add_OverviewServicer_to_server(OverviewServicer(**parts), server)
+        releases = ReleasesServicer(board=ProgressBoard(), writer=self._writer, entropy=SYSTEM_ENTROPY, **parts)
+        releases_pb2_grpc.add_ReleasesServicer_to_server(releases, server)
         logs_pb2_grpc.add_LogsServicer_to_server(self, server)
 
     def write(self, *changes: Change) -> None:

@@ -147,3 +147,20 @@ def wait_for_connection(page: "Page", state: str) -> None:
 def dom_nodes(page: "Page") -> int:
     """Return the number of elements, which is what Lighthouse reports as the DOM size."""
     return int(page.evaluate("document.getElementsByTagName('*').length"))
+
+
+def layout_faults(page: "Page") -> list[str]:
+    """Return the texts that are cut or stick out of their card or the window, and cells squeezed into a tall strip."""
+    faults: list[str] = page.evaluate(
+        """() => [...document.querySelectorAll("main :is(td, th, li, a, h1, h3, dd, span)")].filter((element) => {
+            const box = element.getBoundingClientRect();
+            if (!box.width || element.closest("thead, .last-line")) return false;
+            const limit = (element.parentElement.closest(".card") ?? document.body).getBoundingClientRect().right;
+            const isCut = getComputedStyle(element).overflowX === "hidden" && element.scrollWidth > element.clientWidth;
+            const range = document.createRange();
+            range.selectNodeContents(element);
+            const isSqueezed = element.matches("td") && box.width < 90 && range.getBoundingClientRect().height > 70;
+            return box.right > limit + 1 || isCut || isSqueezed;
+        }).map((element) => `${element.tagName}.${element.className}: ${element.textContent.slice(0, 70)}`)"""
+    )
+    return faults

@@ -12,6 +12,7 @@ from lib.monitoring.health import with_health
 from msgspec import Struct
 from msgspec.structs import replace
 
+from pyswarm.cli.client.releases import ObjectDiff, ReleaseProgress
 from pyswarm.cli.dashboard import records
 from pyswarm.cli.dashboard.pages import Request, audit, needs
 from pyswarm.cli.dashboard.pages.events import event_matches
@@ -21,6 +22,7 @@ from pyswarm.cli.view.cluster.raft import raft_json
 from pyswarm.cli.view.services.routes import RouteOverview
 from pyswarm.cli.view.volumes.backup_problems import BackupOverview
 from pyswarm.common.audit_record import Operation, Record
+from pyswarm.common.rules.convergence.model import ServiceProgress, Slot
 from pyswarm.common.rules.releases import StackHistory
 from pyswarm.proto.model import objects, spec
 from pyswarm.proto.model.conditions import NodeCondition
@@ -28,7 +30,7 @@ from pyswarm.proto.model.networks import NetworkReference, NetworkSpec, Subnet
 from pyswarm.proto.model.node_loss import NodeLoss, NodeLossReport, ServiceImpact
 from pyswarm.proto.model.objects import Node, Revision, Service, Task, TaskStatus
 from pyswarm.proto.model.reasons import ReasonCode
-from pyswarm.proto.model.releases import ReleaseStatus
+from pyswarm.proto.model.releases import ChangedService, ReleaseFailure, ReleaseStatus, StackLock
 from pyswarm.proto.model.resources import Platform, ResourceRequirements, Resources
 from pyswarm.proto.model.states import Availability, JobState, NodeState, Reachability, Role, TaskState, UpdateState
 from pyswarm.proto.v1 import alerts_pb2, control_pb2, layers_pb2, raft_pb2, usage_pb2
@@ -39,7 +41,17 @@ NO_ROOM = ReasonCode.NO_SUITABLE_NODE.of(
     refusals="insufficient resources on 4 nodes; 1 node is down; 1 node is draining"
 )
 DIGEST = f"sha256:{'5e' * 32}"
-_VOLUME = {"Name": "shop_data", "NodeID": "n", "Node": "w1", "Status": "in use", "Driver": "local", "Size": "2GB"}
+_VOLUME = {
+    "Name": "shop_data",
+    "NodeID": "n",
+    "Node": "w1",
+    "Status": "in use",
+    "Driver": "local",
+    "Size": "2GB",
+    "Backup": "",
+}
+
+_FAILURE = ReleaseFailure("shop_api", "it exits with status 3", "Read its logs.")
 
 
 class SampleCluster(Struct, frozen=True):
@@ -76,6 +88,24 @@ class SampleCluster(Struct, frozen=True):
     single_points: NodeLossReport = NodeLossReport(
         (NodeLoss(("n",), ("w1",), services=(ServiceImpact("s", "shop_db", "stays down"),)),), unchecked_nodes=2
     )
+    history: StackHistory = StackHistory(
+        (
+            ReleaseStatus(1, "alice", NOW - 90_000, action="deploy", phase="succeeded", has_worked=True),
+            ReleaseStatus(2, "ci", NOW - 9000, "5e" * 20, "deploy", "undone", 1, failure=_FAILURE),
+            ReleaseStatus(3, "ci", NOW - 70, "7a" * 20, "deploy", "verifying", 1),
+        ),
+        current=3,
+        rollback_target=1,
+        changed_services=(ChangedService("shop_web", (objects.HandChange("env DEBUG", "bob", NOW - 30),)),),
+        lock=StackLock("bob", "incident 17", NOW - 600),
+    )
+    changes: tuple[ObjectDiff, ...] = (
+        ObjectDiff("service", "shop_api", "changed", (f"image: api:2@{DIGEST} -> api:2@sha256:{'7a' * 32}",)),
+        ObjectDiff("secret", "shop_password", "changed"),
+    )
+    progress: tuple[ServiceProgress, ...] = (
+        ServiceProgress("shop_api", 1, 4, (Slot("2", TaskState.PREPARING, False, wait="pulling its image"),)),
+    )
 
     def view_for(self, request: Request) -> ClusterView:
         """Return the view once all that the page needs has loaded."""
@@ -87,11 +117,12 @@ class SampleCluster(Struct, frozen=True):
 
     def requests(self) -> list[Request]:
         """Return every page and tab, for the first and last service, task and node."""
-        lists = ("overview", "services", "nodes", "routes", "volumes", "events", "audit", "unknown")
+        lists = ("overview", "stacks", "services", "nodes", "routes", "volumes", "events", "audit", "unknown")
         requests = [*map(Request, lists), Request("search", query="w"), Request("search")]
         requests += [Request("resources", tab=tab) for tab in ("", "configs", "networks", "images")]
         requests += [Request("volumes", tab="managed"), Request("volumes", tab="local"), Request("config", "c1")]
         for page, names, tabs in (
+            ("stack", sorted({row.service.stack for row in self.view.services.values()} - {""}), "services logs"),
             ("service", [row.service.spec.name for row in self.view.services.values()], "logs events spec why"),
             ("task", [task.id for task in self.tasks], "history why"),
             ("node", list(self.view.nodes), "events details why"),
@@ -110,6 +141,8 @@ class SampleCluster(Struct, frozen=True):
             case records.EventsQuery():
                 of_kind = (event for event in self.events if query.kind in ("", event.type))
                 return tuple(event for event in of_kind if event_matches(query.text, event, NOW))
+            case records.StacksQuery():
+                return dict.fromkeys(query.stacks, self.history)
             case records.AuditQuery():
                 selected = tuple(record for record in self.audit.records if audit.is_selected(record, query, NOW))
                 return replace(self.audit, records=selected)
@@ -121,13 +154,9 @@ class SampleCluster(Struct, frozen=True):
             records.RaftQuery: raft_json(self.raft),
             records.SinglePointsQuery: self.single_points,
             records.RestrictionQuery: "",
-            records.ReleasesQuery: StackHistory(
-                (
-                    ReleaseStatus(1, "alice", phase="succeeded", has_worked=True),
-                    ReleaseStatus(2, "ci", phase="verifying"),
-                ),
-                current=2,
-            ),
+            records.ReleasesQuery: self.history,
+            records.ChangesQuery: self.changes,
+            records.ProgressQuery: ReleaseProgress(self.history.releases[-1], self.progress),
             records.LastOutputQuery: self.output,
             records.SecretsQuery: self.secrets,
             records.ConfigsQuery: self.configs,

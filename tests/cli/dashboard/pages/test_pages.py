@@ -33,9 +33,11 @@ from pyswarm.cli.dashboard.records import (
     WhyQuery,
 )
 from pyswarm.cli.view.volumes.backup_problems import BackupOverview
+from pyswarm.common.validation.route_inheritance import NOBODY
 from pyswarm.manager.migrations.format_7.reason_codes import with_task_codes
 from pyswarm.proto.model.objects import STACK_LABEL, TaskStatus
 from pyswarm.proto.model.reasons import ReasonCode
+from pyswarm.proto.model.routes import RouteOptions
 from pyswarm.proto.model.spec import EndpointSpec
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.model.users import UserRole
@@ -128,6 +130,13 @@ def test_the_overview_reports_good_health_only_while_it_can_read_the_cluster() -
     ("url", "shown", "left_out"),
     [
         ("/?stack=ops", "ops_grafana.1", "shop_web"),
+        ("/stacks", "shop locked Down shop_worker", "No stacks"),
+        ("/stacks?q=down", "3 · Verifying", "ops"),
+        ("/stacks/shop", "Compared with release 1: api image: another build of api:2 secret", "sha256"),
+        ("/stacks/shop", "Undone service shop_api failed: it exits with status 3", "Read its logs"),
+        ("/stacks/shop", "shop_api 1 of 4 running pulling its image", "No releases"),
+        ("/stacks/shop", "Locked by bob 10 minutes ago, so deploys are refused: Incident 17", "ops_grafana"),
+        ("/stacks/shop?tab=services", "shop_web: bob changed env DEBUG", "ops_grafana"),
         ("/services?stack=ops", "ops_grafana", "shop_web"),
         ("/services?show=problems", "shop_worker", "shop_db"),
         ("/services?q=POSTGRES", "shop_db", "shop_web"),
@@ -138,7 +147,7 @@ def test_the_overview_reports_good_health_only_while_it_can_read_the_cluster() -
         ("/services/shop_db", "Roll back", "Full explanation"),
         ("/services/shop_worker?show=history", "out of memory", "No tasks"),
         ("/services/shop_web?page=9", "Go to the first page", "shop_web.1"),
-        ("/services/shop_web?tab=spec", "env PASSWORD changed", "hunter2"),
+        ("/services/shop_web?tab=spec", "variable PASSWORD changed", "hunter2"),
         ("/services/shop_web?tab=spec", "web:2.4.1-rc1 → registry", "swordfish"),
         ("/services/shop_web?tab=why", "resources: needs 2GiB", "With history"),
         ("/services", "out of memory · 3 restarts in a row fatal: no database", "starting fatal"),
@@ -154,7 +163,7 @@ def test_the_overview_reports_good_health_only_while_it_can_read_the_cluster() -
         ("/resources?tab=networks", "shop_net overlay 10.1.0.0/24 internal shop_api shop_cache", "ops_agent"),
         ("/resources?tab=images", "postgres:16 5e5e5e5e5e5e 100MB 2 hours ago w3 (down) shop_db", "rc1"),
         ("/resources?tab=images", "redis:7.4 5e5e5e5e5e5e shop_cache", "sha256"),
-        ("/volumes?tab=local", "shop_data w1 in use local 2GB shop_db", "Standby"),
+        ("/volumes?tab=local", "shop_data w1 in use local 2GB none shop_db", "Standby"),
         ("/volumes?tab=local", "w3 is not listed. Node w3 is down.", "incomplete"),
         ("/tasks/gone", "There is no task gone", "Open shell"),
         ("/nodes?show=problems", "10.0.0.7", "10.0.0.2"),
@@ -190,14 +199,20 @@ def test_a_list_asks_for_the_output_of_at_most_ten_crashes() -> None:
     assert sum(isinstance(query, LastOutputQuery) for query in view.results) == 10
 
 
-def test_the_rollback_dialog_has_the_changes_without_the_values_of_variables() -> None:
-    (changes,) = show(BROKEN, "/services/shop_db").values("data-changes")
-    assert changes.splitlines() == [f"image: postgres:16@{samples.DIGEST} -> postgres:16-rc1", "env: PASSWORD changed"]
-
-
 def test_volumes_are_measured_only_on_request() -> None:
-    assert needs(BROKEN.view, parse_url("/volumes?tab=local")) == [NodeVolumesQuery(with_sizes=False)]
-    assert needs(BROKEN.view, parse_url("/volumes?tab=local&show=sizes")) == [NodeVolumesQuery(with_sizes=True)]
+    assert needs(BROKEN.view, parse_url("/volumes?tab=local"))[1:] == [NodeVolumesQuery(with_sizes=False)]
+    assert needs(BROKEN.view, parse_url("/volumes?tab=local&show=sizes"))[1:] == [NodeVolumesQuery(with_sizes=True)]
+
+
+def test_a_closed_route_is_a_problem_with_the_remedy_of_route_ls() -> None:
+    overview = sample_routes(BROKEN.view.now)
+    report = overview.routes[-1]
+    closed = replace(report, route=replace(report.route, options=RouteOptions(inherit="/", allow=NOBODY)))
+    overview = replace(overview, routes=(closed,))
+    text = show(replace(BROKEN, routes=overview), "/routes?show=problems").text
+    assert "Not serving" in text
+    assert "is closed, because it cannot inherit from" in text
+    assert "its own basic_auth and allow" in text
 
 
 def test_long_lists_of_volumes_and_of_missing_nodes_are_cut() -> None:
@@ -230,7 +245,7 @@ def test_backup_problems_are_on_the_volumes_page() -> None:
 
 def test_the_volumes_page_opens_with_the_local_volumes_if_none_is_managed() -> None:
     page = show(BROKEN, "/volumes")
-    assert "shop_data w1 in use local 2GB shop_db" in page.text
+    assert "shop_data w1 in use local 2GB none shop_db" in page.text
     assert {"/volumes?tab=managed", "/volumes?tab=local"} <= set(page.values("href"))
     assert "No volume has backups" in show(BROKEN, "/volumes?show=problems").text
 
