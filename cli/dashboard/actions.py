@@ -18,7 +18,21 @@ from pyswarm.proto.model.states import Availability, UpdateState
 from pyswarm.proto.model.users import UserRole
 
 ActionName = Literal[
-    "scale", "restart", "rollback", "pause", "resume", "drain", "activate", "rollback-stack", "abort", "lock", "unlock"
+    "scale",
+    "restart",
+    "rollback",
+    "pause",
+    "resume",
+    "drain",
+    "activate",
+    "rollback-stack",
+    "abort",
+    "lock",
+    "unlock",
+    "maintenance-on",
+    "maintenance-off",
+    "backup",
+    "rollback-data",
 ]
 
 INPUT: Final = "{input}"
@@ -30,7 +44,7 @@ _PAUSED: Final = (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED)
 class Action(Struct, frozen=True, kw_only=True):
     """A button and its dialog. `refusal` is why the button is disabled, or "".
 
-    `input` names the field of the `PlanRequest` that the user fills in.
+    `input` names the field of the `PlanRequest` that the user fills in, and `input_label` is shown before it.
     """
 
     name: ActionName
@@ -41,6 +55,7 @@ class Action(Struct, frozen=True, kw_only=True):
     refusal: str = ""
     number: int = 0
     input: Literal["", "number", "text"] = ""
+    input_label: str = ""
 
     def attributes(self) -> dict[str, str]:
         """Return the attributes of the action's `<button>`. A disabled one stays focusable, and shows its reason."""
@@ -53,6 +68,7 @@ class Action(Struct, frozen=True, kw_only=True):
             "data-command": self.command,
             "data-number": str(self.number),
             "data-input": self.input,
+            "data-input-label": self.input_label,
         }
 
 
@@ -76,7 +92,9 @@ def service_actions(view: ClusterView, service: Service) -> list[Action]:
     if spec.mode.replicated is not None:
         autoscaled = f"The service is autoscaled. {manual_scaling_error(spec).remedy}" if spec.autoscale else ""
         scale, replicas = action("scale", "Scale", "scale", denied_reason or autoscaled), spec.mode.replicated.replicas
-        actions.append(replace(scale, command=f"{scale.command}={INPUT}", number=replicas, input="number"))
+        actions.append(
+            replace(scale, command=f"{scale.command}={INPUT}", number=replicas, input="number", input_label="Replicas")
+        )
 
     no_previous_spec = "" if service.previous_spec else "There is no previous spec."
     actions.append(action("restart", "Restart", "restart", denied_reason))
@@ -96,7 +114,22 @@ def stack_actions(view: ClusterView, stack: str, history: StackHistory) -> list[
     if history.lock is not None:
         return [rollback, _stack_action(view, "unlock", stack, f"Unlock stack {stack}", "unlock STACK")]
     lock = _stack_action(view, "lock", stack, f"Lock stack {stack}", f"lock --reason {INPUT} STACK")
-    return [rollback, replace(lock, input="text")]
+    return [rollback, replace(lock, input="text", input_label="Reason")]
+
+
+def maintenance_action(view: ClusterView, stack: str, *, is_in_maintenance: bool) -> Action:
+    if is_in_maintenance:
+        question = f"End the maintenance of stack {stack}"
+        return replace(
+            _stack_action(view, "maintenance-off", stack, question, "maintenance off STACK"), label="End maintenance"
+        )
+    question, arguments = f"Show a maintenance page for stack {stack}", f"maintenance on --message {INPUT} STACK"
+    action = _stack_action(view, "maintenance-on", stack, question, arguments)
+    return replace(action, label="Start maintenance", input="text", input_label="Message for visitors")
+
+
+def backup_action(view: ClusterView, stack: str) -> Action:
+    return replace(_stack_action(view, "backup", stack, f"Back up stack {stack}", "backup STACK"), label="Back up")
 
 
 def stack_rollback(view: ClusterView, stack: str, history: StackHistory, release: int) -> Action:
@@ -105,6 +138,20 @@ def stack_rollback(view: ClusterView, stack: str, history: StackHistory, release
     is_locked_out = history.lock is not None and history.lock.user != view.viewer.name
     refusal = action.refusal or ("Another user has locked the stack." if is_locked_out else "")
     return replace(action, label="Roll back", number=release, refusal=refusal)
+
+
+def data_rollbacks(view: ClusterView, stack: str, history: StackHistory, release: int) -> list[Action]:
+    """Return the rollback with data, if a restore point was taken while the release ran."""
+    points = (status.point for status in history.releases if status.point is not None and status.stage)
+    if not any(point.release == release and point.covered for point in points):
+        return []
+    question, arguments = (
+        f"Return stack {stack} and its data to release {release}",
+        f"rollback --with-data --to {release} STACK",
+    )
+    action = _stack_action(view, "rollback-data", stack, question, arguments)
+    refusal = stack_rollback(view, stack, history, release).refusal
+    return [replace(action, label="Roll back with data", number=release, refusal=refusal)]
 
 
 def abort_action(view: ClusterView, stack: str, release: int) -> Action:

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from pyswarm.cli import notices
 from pyswarm.cli.client.control import ControlClient
+from pyswarm.cli.client.storage.volumes import StackBackup
 from pyswarm.cli.dashboard.actions import ActionName, write_refusal
 from pyswarm.cli.dashboard.messages import ActionResult, PlanRequest, Prediction
 from pyswarm.cli.dashboard.pages.changes import plan_in_words
@@ -14,6 +15,7 @@ from pyswarm.cli.dashboard.records import Viewer
 from pyswarm.cli.library.nodes import changes as nodes
 from pyswarm.cli.library.plans import Plan
 from pyswarm.cli.library.services import changes as services
+from pyswarm.cli.library.stacks import backup, data_rollback, maintenance
 from pyswarm.cli.library.stacks import releases as stacks
 from pyswarm.common.printable import escape_text
 from pyswarm.common.rules.node_names import node_name
@@ -60,6 +62,10 @@ OPERATIONS: Final[Mapping[ActionName, _Operation]] = {
         lambda client, request: stacks.plan_rollback(client, request.target_id, to=request.number),
         "Returning stack {name} to release {number}.",
     ),
+    "rollback-data": _Operation(
+        lambda client, request: data_rollback.plan_data_rollback(client, request.target_id, to=request.number),
+        "Returning stack {name} and its data to release {number}.",
+    ),
     "abort": _Operation(
         lambda client, request: stacks.plan_abort(client, request.target_id, request.number),
         "Undoing release {number} of stack {name}.",
@@ -69,6 +75,18 @@ OPERATIONS: Final[Mapping[ActionName, _Operation]] = {
     ),
     "unlock": _Operation(
         lambda client, request: stacks.plan_unlock(client, request.target_id), "Unlocked stack {name}."
+    ),
+    "maintenance-on": _Operation(
+        lambda client, request: maintenance.plan_maintenance_on(client, request.target_id, message=request.text),
+        "Putting stack {name} into maintenance.",
+    ),
+    "maintenance-off": _Operation(
+        lambda client, request: maintenance.plan_maintenance_off(client, request.target_id),
+        "Ending the maintenance of stack {name}.",
+    ),
+    "backup": _Operation(
+        lambda client, request: backup.plan_backup(client, request.target_id),
+        "Backing up stack {name}. The page Volumes shows the result.",
     ),
 }
 
@@ -106,10 +124,12 @@ async def apply_action(client: ControlClient, viewer: Viewer, planned: PlannedAc
 
     try:
         with notices.listening(collector := notices.Collector()):
-            await plan.apply(client)
+            started = await plan.apply(client)
     except OutOfSequence as error:
-        message = "Nothing was done, because the service or node has changed since this dialog was opened"
+        message = "Nothing was done, because the service, stack or node has changed since this dialog was opened"
         raise OutOfSequence(message, remedy=_TRY_AGAIN) from error
+    if isinstance(started, StackBackup):
+        backup.check_complete(backup.refusals_of(started))
 
     outcome = OPERATIONS[request.name].outcome.format(name=_target_name(planned), number=request.number)
     warnings = [escape_text(str(warning)) for warning in collector.warnings if warning not in plan.warnings]

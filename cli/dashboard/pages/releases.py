@@ -7,7 +7,7 @@ from typing import Any, Final
 import htpy as h
 
 from pyswarm.cli.client.releases import ObjectDiff
-from pyswarm.cli.dashboard.actions import abort_action, stack_rollback
+from pyswarm.cli.dashboard.actions import abort_action, data_rollbacks, stack_rollback
 from pyswarm.cli.dashboard.pages import components as ui
 from pyswarm.cli.dashboard.pages.changes import in_words
 from pyswarm.cli.dashboard.pages.charts import meter
@@ -67,6 +67,8 @@ def _row(view: ClusterView, stack: str, history: StackHistory, status: ReleaseSt
     is_current = status.number == history.current
     fields = release_row(status, is_current=is_current, now=view.now)
     remedy = status.failure.remedy if status.failure and status is history.releases[-1] else ""
+    actions = [stack_rollback(view, stack, history, status.number)] if status.has_worked and not is_current else []
+    actions += data_rollbacks(view, stack, history, status.number)
     cells: list[h.Node] = [
         [f"{status.number} ", h.span(".tag")["current"] if is_current else None, h.div(".muted")[status.action]],
         [
@@ -78,9 +80,7 @@ def _row(view: ClusterView, stack: str, history: StackHistory, status: ReleaseSt
             h.div(".muted")[status.user, " " if status.commit else None, fields["Commit"] and h.code[fields["Commit"]]],
         ],
         _changes(view, status, _changes_query(stack, history, status)),
-        ui.action_buttons(
-            [stack_rollback(view, stack, history, status.number)] if status.has_worked and not is_current else []
-        ),
+        h.div(".row-actions")[ui.action_buttons(actions)] if actions else None,
     ]
     return ui.table_row(_COLUMNS, f"release-{status.number}", cells)
 

@@ -110,6 +110,7 @@ def _routes(view: ClusterView, request: Request, overview: RouteOverview) -> h.N
 def _texts(report: RouteReport, now: float) -> list[str]:
     status, problem = route_status(report, now), _backend_problem(report)
     texts = [route_url(report.route), report.service_name, status.label, status.detail, certificate_source(report)]
+    texts += ["Maintenance"] if report.maintenance else []
     return [*texts, f"Not serving {problem}" if problem else "", *format_options(report.route.options)]
 
 
@@ -127,6 +128,7 @@ def _row(view: ClusterView, report: RouteReport) -> h.Node:
         [
             h.a(href=service_url(report.service_name))[service_and_port(report.service_name, route.target_port)],
             [" ", ui.badge(Status("bad", "Not serving"))] if _backend_problem(report) else None,
+            [" ", ui.badge(Status("warn", "Maintenance"))] if report.maintenance else None,
         ],
         *_traffic_cells(report),
         ui.badge(status),

@@ -27,6 +27,7 @@ export function confirmAction(button) {
   part("number").value = action.number;
   part("text").value = "";
   for (const name of ["number", "text"]) part(`${name}-label`).hidden = action.input !== name;
+  if (action.input) part(`${action.input}-label`).firstChild.textContent = action.inputLabel;
   forgetPlan();
   requestPlan();
   dialog.showModal();

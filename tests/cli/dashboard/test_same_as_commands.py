@@ -7,7 +7,7 @@ is run. A new action fails here until `CASES` says where its button is.
 import asyncio
 import re
 import shlex
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from html.parser import HTMLParser
 from typing import Any, NamedTuple, get_args
@@ -18,7 +18,7 @@ import pytest
 from click.testing import CliRunner, Result
 from lib.managers.access_api import in_stack
 from lib.managers.still_cluster import StillCluster, still_cluster
-from lib.specs.builders import a_node, a_task
+from lib.specs.builders import a_location, a_node, a_task
 from lib.util.timeouts import eventually
 from msgspec.structs import replace
 
@@ -29,14 +29,18 @@ from pyswarm.cli.dashboard.backend import Options, open_backend
 from pyswarm.cli.dashboard.messages import ActionResult, PlanRequest, Prediction
 from pyswarm.cli.dashboard.operations import OPERATIONS, apply_action, plan_action
 from pyswarm.cli.dashboard.pages.changes import plan_in_words
-from pyswarm.cli.dashboard.records import ReleasesQuery
+from pyswarm.cli.dashboard.records import ReleasesQuery, RoutesQuery
 from pyswarm.cli.main import cli
 from pyswarm.cli.records import StackDeploy
 from pyswarm.cli.settings import Settings
+from pyswarm.common.rules.node_support.agent_features import VOLUME_JOBS
+from pyswarm.manager.store.kinds import KINDS
 from pyswarm.proto.model.objects import UpdateStatus
-from pyswarm.proto.model.releases import Phase, Stack, StackLock
-from pyswarm.proto.model.spec import NodeSpec
-from pyswarm.proto.model.states import Availability, UpdateState
+from pyswarm.proto.model.releases import Phase, PointVolume, RestorePoint, StackLock
+from pyswarm.proto.model.routes import Maintenance, Route
+from pyswarm.proto.model.spec import ContainerSpec, EndpointSpec, Mount, NodeSpec
+from pyswarm.proto.model.states import Availability, MountType, UpdateState
+from pyswarm.proto.model.volumes import BackupTarget, CopyState, ManagedVolume, VolumeCopy
 
 pytestmark = pytest.mark.long
 
@@ -69,6 +73,24 @@ def lock(cluster: StillCluster) -> None:
     cluster.change("stack", "shop", lock=StackLock("bob", "incident", 1.0))
 
 
+def start_maintenance(cluster: StillCluster) -> None:
+    cluster.change("stack", "shop", maintenance=Maintenance("bob", 1.0, "<p>Back soon"))
+
+
+def add_restore_point(cluster: StillCluster) -> None:
+    copy = VolumeCopy("copy1", node_id="w1", state=CopyState.RETAINED)
+    cluster.create(ManagedVolume("volume1", name="shop_data", node_id="w1", copies=(copy,)))
+    volumes = (PointVolume("shop_data", "w1", "w1", "copy1"), PointVolume("shop_big", omission="it is too large"))
+    first, second = cluster.store.view.stack("shop").history
+    second = replace(second, point=RestorePoint("point1", 1, 1_700_000_000.5, volumes=volumes))
+    cluster.change("stack", "shop", history=(first, second))
+
+
+def add_data_and_target(cluster: StillCluster) -> None:
+    cluster.change("node", "w1", description=replace(a_node("w1").description, features=(VOLUME_JOBS,)))
+    cluster.create(BackupTarget("offsite", url="/off", key="00" * 32), a_location("shop_data", "w1"))
+
+
 WEB = "/services/shop_web"
 CASES: dict[str, Case] = {
     "scale": Case(WEB, typed="5"),
@@ -82,6 +104,10 @@ CASES: dict[str, Case] = {
     "abort": Case("/stacks/shop"),
     "lock": Case("/stacks/shop", typed="it's down", warning="goes on"),
     "unlock": Case("/stacks/shop", lock),
+    "rollback-data": Case("/stacks/shop", add_restore_point, warning="shop_big keeps its present data"),
+    "maintenance-on": Case("/stacks/shop", typed="Back at <4>"),
+    "maintenance-off": Case("/stacks/shop", start_maintenance, warning="is down without the page"),
+    "backup": Case("/stacks/shop", add_data_and_target),
 }
 
 
@@ -98,13 +124,14 @@ def test_an_action_has_the_prediction_and_the_result_of_its_command(name: Action
         predicted = masked(*prediction.warnings)
         if has_dry_run := "--dry-run" in flags_of(words):
             dry_run = run(typed, [*words, "--dry-run"])
-            assert plan_in_words(dry_run.stdout.splitlines()) == list(prediction.details)
+            assert words_of(plan_in_words(dry_run.stdout.splitlines())) in dry_run_forms(prediction)
             assert warnings_of(dry_run) == predicted
 
         output = run(typed, words)
         assert [text for text in warnings_of(output) if text not in predicted] == masked(*result.warnings)
         assert has_dry_run or set(predicted) <= set(warnings_of(output))
-        assert set(notes_of(output)) <= set(prediction.details)
+        questions = [note for note in notes_of(output) if not note.endswith(tuple(prediction.details))]
+        assert len(questions) <= prediction.is_risky
         assert state_of(clicked) == state_of(typed) != before
 
 
@@ -125,7 +152,9 @@ def shop(case: Case) -> Iterator[StillCluster]:
 
 async def deploy(cluster: StillCluster, tag: str) -> None:
     web = in_stack("shop_web", image=f"registry.lab:5000/web:{tag}@sha256:{tag * 64}")
-    database = in_stack("shop_db", image="registry.lab:5000/db:1", constraints=("node.hostname==w1",))
+    web = replace(web, endpoint_spec=EndpointSpec(routes=(Route("shop.test", target_port=80, protocol="http"),)))
+    container = ContainerSpec("registry.lab:5000/db:1", mounts=(Mount(MountType.VOLUME, "shop_data", "/data"),))
+    database = in_stack("shop_db", container=container, constraints=("node.hostname==w1",))
     async with connect(Settings(cluster.paths)) as client:
         await client.releases.submit(StackDeploy("shop", [web, database]))
 
@@ -143,9 +172,10 @@ class Buttons(HTMLParser):
 async def press(cluster: StillCluster, name: ActionName, case: Case) -> tuple[list[str], Prediction, ActionResult]:
     """Do what the script does with the page's first such button. Also return the words of its command."""
     async with open_backend(Settings(cluster.paths), Options(command="pyswarm")) as backend:
-        if (page := pages.parse_url(case.url)).page == "stack":
-            backend.subscriptions.need("tab", [ReleasesQuery(page.name)])
-            await eventually(lambda: bool(backend.subscriptions.results))
+        page = pages.parse_url(case.url)
+        queries = {each for each in pages.needs(backend.view(), page) if isinstance(each, ReleasesQuery | RoutesQuery)}
+        backend.subscriptions.need("tab", queries)
+        await eventually(lambda: queries <= backend.subscriptions.results.keys())
         button = Buttons("".join(pages.render(backend.view(), page).fragments.values())).by_action[name]
         backend.subscriptions.need("tab", [])
 
@@ -165,11 +195,21 @@ def flags_of(words: list[str]) -> set[str]:
 
 
 def run(cluster: StillCluster, words: list[str]) -> Result:
-    """No task starts in these clusters, so nothing is waited for."""
-    detach = ["--detach"] if "--detach" in flags_of(words) else []
-    result = CliRunner().invoke(cli, ["--root", str(cluster.paths.root), *words, *detach], catch_exceptions=False)
+    """No task starts in these clusters, so nothing is waited for. Questions are answered as in the dialog."""
+    options = sorted({"--detach", "--yes"} & flags_of(words))
+    result = CliRunner().invoke(cli, ["--root", str(cluster.paths.root), *words, *options], catch_exceptions=False)
     assert result.exit_code == 0, result.output
     return result
+
+
+def dry_run_forms(prediction: Prediction) -> list[list[str]]:
+    """Commands print the details, some of them between the effect and a closing line."""
+    told = [prediction.effect, *prediction.details]
+    return [words_of(prediction.details), words_of(told), words_of([*told, "Nothing has been done."])]
+
+
+def words_of(lines: Sequence[str]) -> list[str]:
+    return " ".join(lines).split()
 
 
 def warnings_of(result: Result) -> list[str]:
@@ -187,4 +227,5 @@ def masked(*texts: str) -> list[str]:
 
 def state_of(cluster: StillCluster) -> list[str]:
     view = cluster.store.view
-    return masked(*(msgspec.json.encode(each).decode() for each in (*view.nodes(), *view.services(), *view.all(Stack))))
+    records = (record for kind in KINDS for record in view.all(kind.record))
+    return masked(*(msgspec.json.encode(record).decode() for record in records))

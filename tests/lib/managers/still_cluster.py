@@ -22,16 +22,29 @@ from msgspec.structs import replace
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api.control.servicer import ControlServicer
+from pyswarm.manager.api.logs import LogBroker
 from pyswarm.manager.api.overview.servicer import OverviewServicer
 from pyswarm.manager.features.releases.progress_board import ProgressBoard
 from pyswarm.manager.features.releases.servicer import ReleasesServicer
+from pyswarm.manager.features.routes.servicer import RoutesServicer
+from pyswarm.manager.features.volumes.api.volumes import VolumesServicer
+from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
+from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.model.object_union import Object
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.v1 import control_pb2_grpc, logs_pb2, logs_pb2_grpc, overview_pb2_grpc, releases_pb2_grpc
+from pyswarm.proto.v1 import (
+    control_pb2_grpc,
+    logs_pb2,
+    logs_pb2_grpc,
+    overview_pb2_grpc,
+    releases_pb2_grpc,
+    routes_pb2_grpc,
+    volumes_pb2_grpc,
+)
 
 _OBJECTS_OF_A_WRITE = 1000
 
@@ -52,6 +65,13 @@ class StillCluster(logs_pb2_grpc.LogsServicer):
         overview_pb2_grpc.add_OverviewServicer_to_server(OverviewServicer(**parts), server)
         releases = ReleasesServicer(board=ProgressBoard(), writer=self._writer, entropy=SYSTEM_ENTROPY, **parts)
         releases_pb2_grpc.add_ReleasesServicer_to_server(releases, server)
+        volumes = VolumesServicer(pools=PoolReports(), writer=self._writer, entropy=SYSTEM_ENTROPY, **parts)
+        volumes_pb2_grpc.add_VolumesServicer_to_server(volumes, server)
+        broker = LogBroker(store=self.store, entropy=SYSTEM_ENTROPY)
+        routes = RoutesServicer(
+            broker=broker, query_port=_no_proxy, writer=self._writer, entropy=SYSTEM_ENTROPY, **parts
+        )
+        routes_pb2_grpc.add_RoutesServicer_to_server(routes, server)
         logs_pb2_grpc.add_LogsServicer_to_server(self, server)
 
     def write(self, *changes: Change) -> None:
@@ -84,6 +104,10 @@ class StillCluster(logs_pb2_grpc.LogsServicer):
                 yield await reader.get()
         finally:
             self.log_readers.remove(reader)
+
+
+async def _no_proxy(*_: Any, **__: Any) -> bytes:
+    raise Unavailable("no proxy runs")
 
 
 @contextmanager
