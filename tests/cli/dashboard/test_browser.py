@@ -31,6 +31,7 @@ from pyswarm.cli.dashboard import pages
 from pyswarm.proto.model.objects import Config, UpdateStatus
 from pyswarm.proto.model.spec import ConfigSpec, ContainerSpec
 from pyswarm.proto.model.states import TaskState, UpdateState
+from pyswarm.proto.v1.logs_pb2 import LogMessage
 
 pytestmark = pytest.mark.long
 
@@ -167,6 +168,29 @@ def test_logs_can_be_paused_and_searched_and_keep_5000_lines(
         tab.get_by_role("button", name="Download").click()
     assert saving.value.suggested_filename == "shop_web.log"
     assert re.fullmatch(rf"\S+Z shop_web.2@w2 \| needle {re.escape(MARKUP)}\n", saving.value.path().read_text())
+
+
+def test_logs_keep_their_lines_over_a_new_connection_and_say_what_is_missing(
+    cluster: StillCluster, server: Dashboard, browser: Any, expect: Any
+):
+    def stored(timestamp: float, data: bytes) -> LogMessage:
+        return LogMessage(task_id="shop_web-1", timestamp=timestamp, stream="stdout", data=data)
+
+    cluster.stored_logs = [stored(1, b"lost with its node"), stored(2, b"twice\ntwice")]
+    try:
+        with visit(browser, server, "/services/shop_web?tab=logs") as page:
+            expect(page.locator(".log-line")).to_have_count(3)
+            gap = LogMessage(note="node w3 is down")
+            cluster.stored_logs = [gap, stored(2, b"twice\ntwice"), stored(3, b"meanwhile")]
+            # The script takes a minute's silence for a lost connection. A message may just arrive, so time runs on.
+            page.evaluate("() => { const now = Date.now; window.skipped = 0; Date.now = () => now() + skipped }")
+            with page.expect_websocket():
+                page.evaluate("() => { window.skipping = setInterval(() => (skipped += 60000), 100) }")
+            page.evaluate("clearInterval(skipping)")
+            expect(page.locator(".log-line")).to_have_text(["lost with its node", "twice", "twice", "meanwhile"])
+            expect(page.locator(".logs-gaps")).to_have_text("node w3 is down")
+    finally:
+        cluster.stored_logs = []
 
 
 def test_names_of_60_characters_are_whole_and_readable_on_every_page(browser: Any):

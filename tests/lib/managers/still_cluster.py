@@ -8,6 +8,7 @@ import shutil
 import tempfile
 from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager
+from math import inf
 from pathlib import Path
 from typing import Any
 
@@ -55,6 +56,8 @@ class StillCluster(logs_pb2_grpc.LogsServicer):
         self.store = Store()
         self.consensus = SingleNodeConsensus(self.store)
         self.log_readers: list[asyncio.Queue[logs_pb2.LogMessage]] = []
+        self.stored_logs: list[logs_pb2.LogMessage] = []
+        """What each new reader gets first, whatever it asks for."""
         self._writer = Writer(self.consensus, self.store, clock=SYSTEM_CLOCK, entropy=SYSTEM_ENTROPY)
 
     def add_to_server(self, server: Any) -> None:
@@ -100,6 +103,10 @@ class StillCluster(logs_pb2_grpc.LogsServicer):
         reader: asyncio.Queue[logs_pb2.LogMessage] = asyncio.Queue()
         self.log_readers.append(reader)
         try:
+            yield logs_pb2.LogMessage(plan={})
+            for message in self.stored_logs:
+                yield message
+            yield logs_pb2.LogMessage(reached=inf)
             while True:
                 yield await reader.get()
         finally:
