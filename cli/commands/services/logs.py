@@ -82,7 +82,7 @@ def logs(settings: Settings, /, name: str, container: str, **flags: Any) -> None
     print_logs(settings, replace(query_of(**flags), name=name, container=container, is_tail_per_task=True), style)
 
 
-@click.command("logs", cls=Command, help="Fetch the logs of all services of a stack, also after its removal.")
+@click.command("logs", cls=Command, help="Fetch the logs of all services of a stack, even a removed one.")
 @click.option("-f", "--follow", is_flag=True, help="Follow log output")
 @_total_tail_option
 @log_time_options

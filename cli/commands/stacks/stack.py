@@ -36,7 +36,7 @@ _LAZY = {
     "config": Lazy(".stacks.deploy:config", "Print the final Compose file, merged or translated."),
     "deploy": _DEPLOY,
     "plan": Lazy(".stacks.plan:plan", "Show what a deploy would do, and change nothing."),
-    "logs": Lazy(".services.logs:stack_logs", "Fetch the logs of all services of a stack, also after its removal."),
+    "logs": Lazy(".services.logs:stack_logs", "Fetch the logs of all services of a stack, even a removed one."),
     "history": Lazy(".stacks.releases:history", "List a stack's releases."),
     "diff": Lazy(".stacks.releases:diff", "Compare two releases, or one with what runs."),
     "rollback": Lazy(".stacks.releases:rollback", "Return a stack to an earlier release."),
