@@ -20,6 +20,7 @@ from pyswarm.manager.core.leader import runner
 from pyswarm.manager.core.operations.services import create_service
 from pyswarm.manager.store.changes import Create
 from pyswarm.proto.codec.messages import to_message
+from pyswarm.proto.model.copies import StackCopy
 from pyswarm.proto.model.notifications import Destination
 from pyswarm.proto.model.objects import STACK_LABEL, ClusterImage
 from pyswarm.proto.model.reboots import REBOOTS_ID, Reboots, RebootWindow
@@ -35,6 +36,7 @@ PLANNERS = {
     "autoscaling": "features.autoscaling.loop:decide_scale",
     "backups": "features.backups.loop:cluster_backup_due_at",
     "certificates": "features.routes.certificates.loop:reconcile_records",
+    "copies": "features.copies.loop:advance_copy",
     "dead-nodes": "core.leader.dead_nodes:is_lost",
     "floating-address": "core.dispatcher.serving.hub:floating_assignments",
     "images": "core.dispatcher.serving.image_watch:reconcile_images",
@@ -44,6 +46,7 @@ PLANNERS = {
     "orchestrator": "core.leader.loop:reconcile",
     "reboots": "features.reboots.loop:plan_reboots",
     "releases": "features.releases.loop:advance",
+    "restore_points": "features.restore_points.loop:due_decisions",
     "roles": "core.leader.roles:next_role_change",
     "root-rotation": "core.leader.root_rotation:_is_rotating",
     "routes": "features.routes.loop:plan_proxy",
@@ -81,6 +84,7 @@ def loops(monkeypatch: pytest.MonkeyPatch) -> set[str]:
     # Both managers run in this process. When it stalls, as in a garbage collection, the leader must not step down.
     monkeypatch.setattr("pyswarm.manager.config.QUORUM_LOST_ELECTIONS", 60)
     monkeypatch.setattr("pyswarm.manager.core.leader.dead_nodes.POLL_SECONDS", 0.2)
+    monkeypatch.setattr("pyswarm.manager.features.copies.loop.IDLE_POLL_SECONDS", 0.2)
     monkeypatch.setattr("pyswarm.manager.features.usage.collector.STEP_SECONDS", 0.2)
     monkeypatch.setattr("pyswarm.manager.features.backups.loop.back_up_to", lambda *_: asyncio.Future())
     return features
@@ -98,6 +102,7 @@ def cluster(loops: set[str]) -> Iterator[UserCluster]:
         request = control_pb2.CreateServiceRequest(spec=to_message(routed("shop_web", "a.test"), types_pb2.ServiceSpec))
         cluster.as_root(lambda channel: control_pb2_grpc.ControlStub(channel).CreateService(request))
         begin_release(cluster)
+        cluster.write(Create(StackCopy("blog", source="shop", state="ready")))
         yield cluster
 
 

@@ -195,7 +195,8 @@ class _Rules:
         if not is_storage or is_temporary(mount):
             return False
         path = _host_path(mount)
-        return not mount.read_only or (bool(path) and any(_overlap(path, each) for each in self._written_folders))
+        is_writable = not mount.read_only or mount.read_only_non_recursive
+        return is_writable or (bool(path) and any(_overlap(path, each) for each in self._written_folders))
 
     @cached_property
     def foreign_hosts(self) -> set[str]:

@@ -49,7 +49,7 @@ def copy_for_deploy(snapshot: Snapshot, stack: str, request: CopyRequest | None,
 
     allowed = tuple(sorted(set(request.allowed)))
     if stored is None or stored.state == FillState.FAILED or is_abandoned(snapshot, stored):
-        _check_may_begin(snapshot, stack, request.source)
+        _check_may_begin(snapshot, stack, request)
         return StackCopy(stack, stored.version if stored else 0, now, source=request.source, allowed=allowed)
 
     if stored.source != request.source:
@@ -122,8 +122,10 @@ def is_abandoned(snapshot: Snapshot, copy: StackCopy) -> bool:
     return not has_data and copy.state != FillState.FILLING and not is_deployed(snapshot, copy.id)
 
 
-def _check_may_begin(snapshot: Snapshot, stack: str, source: str) -> None:
-    if not snapshot.services_of_stack(source):
+def _check_may_begin(snapshot: Snapshot, stack: str, request: CopyRequest) -> None:
+    """A stack's first release can be rehearsed too, so that a CI job needs no exception for it."""
+    source = request.source
+    if not request.is_rehearsal and not snapshot.services_of_stack(source):
         raise NotFound(f"there is no stack {source} to copy the data of", remedy="`pyswarm stack ls` lists them.")
     if snapshot.services_of_stack(stack):
         raise AlreadyExists(

@@ -95,6 +95,7 @@ def test_schedules_routes_backups_and_log_collectors_are_cut_off(world):
     [
         (service("pr", "db", bind("/srv/uploads")), "shared-storage"),
         (service("pr", "db", bind("/srv/pg/sockets", read_only=True)), "shared-storage"),
+        (service("pr", "db", bind("/mnt", read_only=True, read_only_non_recursive=True)), "shared-storage"),
         (service("pr", "db", volume("pr_nas", volume=NFS)), "shared-storage"),
         (service("pr", "db", volume("pr_disk", volume=VolumeSpec("ebs"))), "shared-storage"),
         (service("pr", "db", bind("/var/run/docker.sock", read_only=True)), "host"),

@@ -69,6 +69,14 @@ def test_a_rehearsal_runs_the_coming_release_and_leaves_the_stack_alone(world):
     assert world.service("shop-rehearsal_web").ports == ()
 
 
+def test_a_first_release_is_rehearsed_without_data():
+    world = CopyWorld()
+    assert rehearse(world).phase == "succeeded"
+    world.lead_for(int(REPORT_SECONDS) + 20)
+    assert_is_gone(world)
+    assert (world.snapshot.stack("shop"), world.deleted) == (None, ["shop-rehearsal_data"])
+
+
 def test_a_step_that_the_release_would_not_run_again_is_left_out(world):
     assert rehearse(world, web=2).phase == "succeeded"
     assert images(world, "shop-rehearsal") == ["db:1", "web:2"]
