@@ -337,7 +337,8 @@ _CONDITIONS: Mapping[str, str] = {
     "PyswarmCronRunOverdue": "A run of a scheduled job is still active when the next is due, and has taken three times "
     "as long as the longest earlier one. Give the job a time limit.",
     "PyswarmContainerRestarting": "A standalone container has crashed 4 times in 15 minutes.",
-    "PyswarmDaemonMemoryHigh": "A daemon uses more memory than its node's [reserve](daemons.md#the-systems-reserve). "
+    "PyswarmDaemonMemoryHigh": "A daemon uses more memory than its node's "
+    "[reserve](node-lifecycle.md#the-systems-reserve). "
     "If the figure follows the load, raise the reserve. If it only grows, reboot the node and report a bug.",
     "PyswarmDaemonOpenFilesHigh": "A daemon is running out of file descriptors. If the figure follows the load, raise "
     "`LimitNOFILE` of `pyswarmd.service`. If it only grows, reboot the node and report a bug.",

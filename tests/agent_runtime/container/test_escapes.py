@@ -1,4 +1,4 @@
-"""The published ways out of a container, tried one by one. What each defends: docs/reference/container-security.md.
+"""The published ways out of a container, tried one by one. What each defends: docs/contributing/container-escapes.md.
 
 Attackers are programs in Python that run inside, with the machine's libraries mounted read-only.
 """
