@@ -7,7 +7,7 @@ from typing import Final, Literal
 from pyswarm.cli import notices
 from pyswarm.cli.api.arguments import FilePath, naming_arguments, require_booleans, require_paths, require_strings
 from pyswarm.cli.api.connection import ConnectedClient
-from pyswarm.cli.client.releases import ObjectDiff, error_of
+from pyswarm.cli.client.releases import error_of
 from pyswarm.cli.library.progress import NO_PROGRESS
 from pyswarm.cli.library.stacks import releases
 from pyswarm.cli.library.stacks.data_rollback import plan_data_rollback
@@ -21,6 +21,7 @@ from pyswarm.cli.library.waits.releases import release_number, routed_services, 
 from pyswarm.cli.library.waits.routes import report_routes, wait_until_served
 from pyswarm.cli.library.waits.tasks import wait_until_stopped
 from pyswarm.cli.records import StackChange, StackResult
+from pyswarm.cli.view.services.releases import ObjectDiff
 from pyswarm.common.clients.image_pinning import ALWAYS
 from pyswarm.common.rules.releases import StackHistory
 from pyswarm.proto.errors import InvalidArgument

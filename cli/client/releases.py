@@ -1,12 +1,11 @@
 """Submit, watch and inspect the releases of stacks. The leader carries them out, whatever becomes of the caller."""
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Final
-
-from msgspec import Struct
 
 from pyswarm.cli.records import StackChange, StackDeploy, StackResult
 from pyswarm.cli.transport.stubs import service_stub
+from pyswarm.cli.view.services.releases import ObjectDiff, ReleaseProgress
 from pyswarm.common import previous_release
 from pyswarm.common.concurrency.retry import RECONNECT, Retries
 from pyswarm.common.rules.convergence.model import Convergence, ServiceProgress, Slot
@@ -23,20 +22,6 @@ if TYPE_CHECKING:
     from pyswarm.proto.v1 import control_pb2_grpc, releases_pb2_grpc
 
 _CALL_SECONDS: Final = 30.0
-
-
-class ObjectDiff(Struct, frozen=True):
-    """`action` is added, removed or changed."""
-
-    kind: str = ""
-    name: str = ""
-    action: str = ""
-    differences: tuple[str, ...] = ()
-
-
-class ReleaseProgress(Struct, frozen=True):
-    status: ReleaseStatus
-    services: Sequence[ServiceProgress]
 
 
 class Releases:

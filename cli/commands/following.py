@@ -9,7 +9,6 @@ from typing import Any, TypeVar
 import click
 
 from pyswarm.cli.client.control import ControlClient
-from pyswarm.cli.client.releases import ReleaseProgress
 from pyswarm.cli.client.run import run
 from pyswarm.cli.failure import EXIT_FAILURE
 from pyswarm.cli.flags.waiting import wait_timeout_seconds
@@ -18,6 +17,7 @@ from pyswarm.cli.library.waits.routes import note_acme_terms
 from pyswarm.cli.library.waits.services import wait_for_goals
 from pyswarm.cli.progress.release import ReleaseReporter
 from pyswarm.cli.progress.reporter import Reporter
+from pyswarm.cli.view.services.releases import ReleaseProgress
 from pyswarm.cli.view.services.routes import RouteOverview, certificate_problems, deployed_route_line
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.concurrency.timeouts import time_limit_at

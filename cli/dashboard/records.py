@@ -9,8 +9,8 @@ from typing import Any, Final, Generic, Literal, TypeVar
 
 from msgspec import Struct
 
-from pyswarm.cli.client.releases import ObjectDiff, ReleaseProgress
 from pyswarm.cli.records import NetworkList, ServiceRow, TaskList
+from pyswarm.cli.view.services.releases import ObjectDiff, ReleaseProgress
 from pyswarm.cli.view.services.routes import RouteOverview
 from pyswarm.cli.view.table import Row
 from pyswarm.cli.view.volumes.backup_problems import BackupOverview

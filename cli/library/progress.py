@@ -10,7 +10,7 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.rules.convergence.model import ServiceProgress
 
 if TYPE_CHECKING:
-    from pyswarm.cli.client.releases import ReleaseProgress
+    from pyswarm.cli.view.services.releases import ReleaseProgress
 
 ShowServices = Callable[[Sequence[ServiceProgress]], None]
 

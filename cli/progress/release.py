@@ -2,8 +2,8 @@
 
 import sys
 
-from pyswarm.cli.client.releases import ReleaseProgress
 from pyswarm.cli.progress.reporter import Reporter
+from pyswarm.cli.view.services.releases import ReleaseProgress
 from pyswarm.common.printable import escape_line
 from pyswarm.proto.model.releases import Phase
 

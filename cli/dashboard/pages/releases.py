@@ -6,7 +6,6 @@ from typing import Any, Final
 
 import htpy as h
 
-from pyswarm.cli.client.releases import ObjectDiff
 from pyswarm.cli.dashboard.actions import abort_action, data_rollbacks, stack_rollback
 from pyswarm.cli.dashboard.pages import components as ui
 from pyswarm.cli.dashboard.pages.changes import in_words
@@ -16,7 +15,7 @@ from pyswarm.cli.dashboard.pages.figures import age, clock_time
 from pyswarm.cli.dashboard.pages.status import Status, release_status
 from pyswarm.cli.dashboard.pages.urls import service_url
 from pyswarm.cli.dashboard.records import PAGE_ROWS, ChangesQuery, ClusterView, ProgressQuery, Query
-from pyswarm.cli.view.services.releases import release_row
+from pyswarm.cli.view.services.releases import ObjectDiff, release_row
 from pyswarm.common.rules.convergence.model import Convergence, ServiceProgress
 from pyswarm.common.rules.releases import StackHistory, describe_failure
 from pyswarm.proto.model.releases import Phase, ReleaseStatus

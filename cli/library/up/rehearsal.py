@@ -12,13 +12,13 @@ from msgspec.structs import replace
 from pyswarm.cli import notices
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.copies import get_copy
-from pyswarm.cli.client.releases import ReleaseProgress
 from pyswarm.cli.library.up.failure_report import report_failure_output
 from pyswarm.cli.library.up.plan import ProjectPlan, UpOptions, read_stack
 from pyswarm.cli.library.up.progress import UpProgress
 from pyswarm.cli.library.up.result import Rehearsal, RehearsedStep, UpResult
 from pyswarm.cli.library.up.submission import Submitter
 from pyswarm.cli.records import StackDeploy
+from pyswarm.cli.view.services.releases import ReleaseProgress
 from pyswarm.common.rules.releases import describe_failure
 from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError
 from pyswarm.proto.model.copies import CopyRequest, rehearsal_name

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from pyswarm.cli import notices
 from pyswarm.cli.client.control import ControlClient
-from pyswarm.cli.client.releases import ReleaseProgress, error_of
+from pyswarm.cli.client.releases import error_of
 from pyswarm.cli.library.progress import Progress
 from pyswarm.cli.library.projects.git_commit import commit_of
 from pyswarm.cli.library.projects.images import build_images, with_images
@@ -28,6 +28,7 @@ from pyswarm.cli.library.up.stale_folders import stale_volumes
 from pyswarm.cli.library.waits.releases import report_end
 from pyswarm.cli.records import StackDeploy
 from pyswarm.cli.settings import Settings
+from pyswarm.cli.view.services.releases import ReleaseProgress
 from pyswarm.common.concurrency.dedicated_task import run_together
 from pyswarm.common.specs.storage.image_mounts import first_merges
 from pyswarm.proto.errors import FailedPrecondition, OutOfSequence, SwarmError

@@ -2,11 +2,12 @@
 
 from pyswarm.cli import notices
 from pyswarm.cli.client.control import ControlClient
-from pyswarm.cli.client.releases import ReleaseProgress, error_of
+from pyswarm.cli.client.releases import error_of
 from pyswarm.cli.library.progress import Progress
 from pyswarm.cli.library.waits.routes import wait_for_routes
 from pyswarm.cli.library.waits.services import wait_for_goals
 from pyswarm.cli.records import StackResult
+from pyswarm.cli.view.services.releases import ReleaseProgress
 from pyswarm.common import previous_release
 from pyswarm.common.rules.convergence.model import Goal
 from pyswarm.common.rules.releases import describe_omissions

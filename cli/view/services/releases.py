@@ -2,8 +2,11 @@
 
 from collections.abc import Iterator, Sequence
 
+from msgspec import Struct
+
 from pyswarm.cli.view.table import Row, column
 from pyswarm.common.printable import escape_line
+from pyswarm.common.rules.convergence.model import ServiceProgress
 from pyswarm.common.rules.releases import describe_failure, describe_hand_changes, describe_phase, describe_point
 from pyswarm.common.values.human import ago, iso_time
 from pyswarm.proto.model.releases import Phase, ReleaseStatus
@@ -17,6 +20,20 @@ RELEASE_COLUMNS = (
     column("STATUS", "Status"),
     column("DETAILS", "Details"),
 )
+
+
+class ObjectDiff(Struct, frozen=True):
+    """`action` is added, removed or changed."""
+
+    kind: str = ""
+    name: str = ""
+    action: str = ""
+    differences: tuple[str, ...] = ()
+
+
+class ReleaseProgress(Struct, frozen=True):
+    status: ReleaseStatus
+    services: Sequence[ServiceProgress]
 
 
 def release_row(status: ReleaseStatus, *, is_current: bool, now: float) -> Row:

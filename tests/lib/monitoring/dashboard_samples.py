@@ -12,13 +12,13 @@ from lib.monitoring.health import with_health
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.cli.client.releases import ObjectDiff, ReleaseProgress
 from pyswarm.cli.dashboard import records
 from pyswarm.cli.dashboard.pages import Request, audit, needs
 from pyswarm.cli.dashboard.pages.events import event_matches
 from pyswarm.cli.dashboard.records import ClusterView, Result, TaskCounts, Usage
 from pyswarm.cli.records import NetworkList, ServiceRow, TaskList
 from pyswarm.cli.view.cluster.raft import raft_json
+from pyswarm.cli.view.services.releases import ObjectDiff, ReleaseProgress
 from pyswarm.cli.view.services.routes import RouteOverview
 from pyswarm.cli.view.volumes.backup_problems import BackupOverview
 from pyswarm.common.audit_record import Operation, Record
