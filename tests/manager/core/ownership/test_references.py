@@ -146,7 +146,7 @@ HandChange: field user
 Release: stack
 ReleaseFailure: service reason remedy
 ReleaseOptions: policy commit watched_services pulling_services stale_services
-ReleaseStatus: user commit action phase note warnings completed_services
+ReleaseStatus: user commit action phase note warnings completed_services lost_images
 Rollout: user_id services kept recreated restarted removed logins aborted_by stages working steps
 ServiceCheck: service_id name
 SlotExits: slot
@@ -155,7 +155,7 @@ Maintenance: user page
 Removal: stack depends_on dependent_ids replica_addresses
 RemovedUser: name key_ids
 ReplicaVolume: container target
-EarlierAttempts: drained_node_id files_task_id files_node_id
+EarlierAttempts: drained_node_id files_task_id fallback_files_task_id files_node_id
 LackedFolder: node_id path
 Revision: service_id service_name
 RootCA: certificate_pem key_pem digest ticket_key_pem
