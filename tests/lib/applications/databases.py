@@ -23,7 +23,8 @@ set -e
 mkdir -p /run/mysqld
 chown mysql:mysql /data /run/mysqld
 [ -d /data/mysql ] || mariadb-install-db --user=mysql --datadir=/data --skip-test-db --skip-name-resolve > /dev/null
-echo "create database if not exists app; grant all on app.* to app identified by 'app';" > /tmp/init.sql
+echo "create database if not exists app;
+grant all on app.* to app identified by 'app';" > /tmp/init.sql
 exec mariadbd --user=mysql --datadir=/data --init-file=/tmp/init.sql --skip-name-resolve \\
   --innodb-log-file-size=8M --innodb-buffer-pool-size=32M --innodb-use-native-aio=0
 """
