@@ -340,6 +340,8 @@ class TaskStatus(Struct, frozen=True, omit_defaults=True, gc=False):
     """Whether it has ever passed a check or listened. The managers set it, and it stays after the task has ended."""
     named_volumes: tuple[ReplicaVolume, ...] = ()
     """The anonymous volumes to which its node has given names."""
+    was_unreached: bool = False
+    """Whether it writes data, and its node is certain that it has ended before any client connected to it."""
 
 
 class Move(Struct, frozen=True, omit_defaults=True, gc=False):

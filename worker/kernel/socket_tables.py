@@ -42,6 +42,13 @@ def listeners_of(sockets: Iterable[tuple[bytes, int]]) -> Listeners:
     return Listeners(tuple(sorted(reachable)), tuple(sorted(on_loopback - reachable)))
 
 
+def accepted_connections() -> int:
+    """Return how many TCP connections the calling thread's network namespace has ever accepted. Raises OSError."""
+    lines = Path("/proc/thread-self/net/snmp").read_text().splitlines()
+    names, values = (line.split() for line in lines if line.startswith("Tcp:"))
+    return int(values[names.index("PassiveOpens")])
+
+
 def has_connection(pid: int, address: str) -> bool:
     """Return whether the network namespace of `pid` has a TCP connection at this local IPv4 address. Blocking."""
     tables = Path(f"/proc/{pid}/net")

@@ -21,7 +21,14 @@ from pyswarm.proto.model.objects import Listeners
 from pyswarm.proto.model.spec import split_bound_protocol
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.kernel import dumps, namespaces
-from pyswarm.worker.kernel.socket_tables import has_connection, has_listener, is_idle, listeners_of, read_listeners
+from pyswarm.worker.kernel.socket_tables import (
+    accepted_connections,
+    has_connection,
+    has_listener,
+    is_idle,
+    listeners_of,
+    read_listeners,
+)
 from pyswarm.worker.network.datapath.guard import Guard
 from pyswarm.worker.network.datapath.key_rotation import KeyRotation
 from pyswarm.worker.network.datapath.prober import DataPathProber
@@ -327,6 +334,12 @@ class Networks:
 
     async def is_idle(self, pid: int, /) -> bool:
         return await asyncio.to_thread(is_idle, pid)
+
+    async def was_reached(self, task_id: str, /) -> bool:
+        try:
+            return await asyncio.to_thread(namespaces.visit, self.host.namespace_of(task_id), accepted_connections) > 0
+        except OSError:
+            return True
 
     async def has_connection(self, address: str, pid: int, /) -> bool:
         return await asyncio.to_thread(has_connection, pid, address)

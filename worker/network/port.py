@@ -91,5 +91,8 @@ class NetworkPort(Protocol):
     async def is_idle(self, pid: int, /) -> bool:
         """Return whether the task with this process has no request in progress; False if that cannot be found out."""
 
+    async def was_reached(self, task_id: str, /) -> bool:
+        """Return whether a task, which may have exited, has accepted a TCP connection; True if that is unknown."""
+
     async def has_connection(self, address: str, pid: int, /) -> bool:
         """Return whether the task with this process has a TCP connection at its address on an overlay network."""

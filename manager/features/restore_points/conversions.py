@@ -145,9 +145,16 @@ def _may_have_new_writes(snapshot: Snapshot, operation: VolumeOperation) -> bool
     if (former := snapshot.task(operation.former_task_ids[0])) is None:
         return True
     return any(
-        task.service_id != former.service_id or shows_server(task.status) or _is_former(snapshot, operation, task)
+        task.service_id != former.service_id or _may_have_served(task) or _is_former(snapshot, operation, task)
         for task in _later_tasks(snapshot, operation)
     )
+
+
+def _may_have_served(task: Task) -> bool:
+    """Only its node knows for certain, and says so when the task has ended."""
+    has_had_container = task.status.container_status is not None or task.status.running_at > 0
+    is_unknown = task.state is TaskState.ORPHANED or (has_had_container and not task.status.was_unreached)
+    return shows_server(task.status) or (task.state.is_terminal and is_unknown)
 
 
 def _later_tasks(snapshot: Snapshot, operation: VolumeOperation) -> list[Task]:

@@ -1,12 +1,13 @@
 """Real databases, under writes, get their data back after a migration and after a failed conversion."""
 
+import json
 import re
 
 import pytest
 from lib.applications.databases import DatabaseProject
 from lib.harness.declared_programs import declare_group
 from lib.labs.cluster import Cluster, daemon_pid
-from lib.projects.project_lab import Developer
+from lib.projects.project_lab import BUSYBOX, Developer
 
 pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(600)]
 
@@ -58,6 +59,25 @@ def test_a_dropped_column_and_a_failed_conversion_are_taken_back(developer: Deve
     acknowledged = project.wait_for_writes() - set_aside
     assert acknowledged - project.query("select id from t") == set()
     project.check()
+
+
+def test_without_a_health_check_one_connection_keeps_the_new_versions_data(developer: Developer):
+    def deploy(start: str) -> str:
+        service = {"build": ".", "volumes": ["data:/data"], "ports": ["8001:80"], "stop_grace_period": "0s"}
+        developer.write(
+            {
+                "compose.yaml": json.dumps({"services": {"db": service}, "volumes": {"data": {}}}),
+                "Dockerfile": f'FROM {BUSYBOX}\nCOPY start /\nCMD ["sh", "/start"]\n',
+                "start": start,
+            }
+        )
+        developer.run("up")
+        return developer.get(developer.url(8001, "/file")).strip()
+
+    assert deploy("[ -e /data/file ] || echo old > /data/file; exec httpd -f -h /data") == "old"
+    assert deploy("echo converted > /data/file; sleep 5; exit 1") == "old"
+    answers_once = "httpd -h /data; wget -qO- 127.0.0.1/file"
+    assert deploy(f"sleep 5; echo acknowledged > /data/file; {answers_once}; exit 1") == "acknowledged"
 
 
 @pytest.mark.parametrize("victim", ["node", "leader"])

@@ -78,6 +78,9 @@ class FakeNetwork:
         self.connection_checks += 1
         return not self.has_requests
 
+    async def was_reached(self, _task_id: str, /) -> bool:
+        return True
+
     async def has_connection(self, address: str, _pid: int, /) -> bool:
         self.connection_checks += 1
         return has_connection(os.getpid(), address)

@@ -39,6 +39,8 @@ class PointWorld(ReleaseWorld):
         """The actions that never end."""
         self.workers: set[str] = set()
         """Images that never listen."""
+        self.reached_unseen: set[str] = set()
+        """Those of them that accept a connection between two polls of their listeners."""
         self._last_writers: dict[str, str] = {}
         self._results: dict[str, VolumeJobResult] = {}
         for node in list(self.snapshot.nodes()):
@@ -137,4 +139,5 @@ class PointWorld(ReleaseWorld):
         status = replace(
             reported.status, listeners=Listeners((80,)) if listens else None, has_served=has_served or listens
         )
-        return self.apply([Update(replace(reported, status=status))])
+        is_unreached = state.is_terminal and not has_served and self._image(task) not in self.reached_unseen
+        return self.apply([Update(replace(reported, status=replace(status, was_unreached=is_unreached)))])

@@ -228,3 +228,16 @@ async def test_the_history_and_a_rollback_name_an_image_that_no_node_stores_any_
     assert [status.lost_images for status in await history_of(api)] == [(), (), ("shop_web:latest",), ()]
     plan = await api.control.PlanRollbackStack(control_pb2.RollbackStackRequest(name="shop", release=3), None)
     assert any("has lost that release's image shop_web:latest" in warning for warning in plan.warnings)
+
+
+async def test_an_operator_cannot_replace_the_data_of_an_elevated_service(api: AccessApi) -> None:
+    request = control_pb2.RollbackStackRequest(name="shop", with_data=True)
+    api.act_as(SHOP_OPERATOR)
+    with pytest.raises(FailedPrecondition, match="has no restore point"):
+        await api.control.RollbackStack(request, None)
+
+    api.act_as(None)
+    await api.deploy("shop", with_container(web(), mounts=(Mount(MountType.BIND, "/etc", "/host"),)))
+    api.act_as(SHOP_OPERATOR)
+    with pytest.raises(PermissionDenied):
+        await api.control.RollbackStack(request, None)

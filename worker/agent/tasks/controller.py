@@ -11,9 +11,11 @@ from functools import partial
 
 from pyswarm.common.log import get_logger
 from pyswarm.common.rules.storage.container_files import is_discard_requested
+from pyswarm.common.rules.storage.mount_claims import has_writable_mount
 from pyswarm.common.rules.tasks.node_faults import node_condition_of
 from pyswarm.common.rules.tasks.pausing import PAUSED, is_paused
 from pyswarm.common.rules.tasks.restart_tracker import earlier_of
+from pyswarm.common.rules.tasks.servers import shows_server
 from pyswarm.common.rules.tasks.task_ends import was_stopped_with_service
 from pyswarm.common.specs.storage.image_mounts import (
     describe_written_files,
@@ -47,6 +49,7 @@ from pyswarm.worker.agent.tasks.network_request import (
     accepts_connections,
     drain_delay_seconds,
     expected_ports,
+    is_on_host_network,
     published_ports,
 )
 from pyswarm.worker.agent.tasks.post_start import PostStartHooks
@@ -623,10 +626,20 @@ class TaskController:
         """Record a final state, with the files that the task leaves behind in its writable image mounts."""
         container = self._container.latest if container is None else container
         await self._folders.check_after_exit()
-        files = await self._discarded_files()
+        files, was_unreached = await self._discarded_files(), await self._was_unreached()
         if state in (TaskState.COMPLETE, TaskState.FAILED):
             self._left_files.retain_task_volumes()  # before the report, which may start the next task at once
-        self._record_state(state, message, err, node_condition, container=container, discarded_files=files)
+        self._record_state(
+            state, message, err, node_condition, container=container, discarded_files=files, was_unreached=was_unreached
+        )
+
+    async def _was_unreached(self) -> bool:
+        """Listeners are only polled, so the kernel's count of connections decides whether a conversion is undone."""
+        if not has_writable_mount(self.spec) or shows_server(self.status) or is_on_host_network(self._record.accepted):
+            return False
+        if self._record.state < TaskState.RUNNING:
+            return True  # it was in no load balancer, and had no published port
+        return not self._has_rebooted and not await self._context.network.was_reached(self.task_id)
 
     async def _discarded_files(self) -> WrittenFiles | None:
         """Keep, log and return what an ended task has written in its image mounts; None if nothing."""
@@ -660,12 +673,19 @@ class TaskController:
         *,
         container: pb.Container | None = None,
         discarded_files: WrittenFiles | None = None,
+        was_unreached: bool = False,
     ) -> None:
         """Record a state, with the exit code of `container` (by default the main container)."""
         self._wait.end()
         container = self._container.latest if container is None else container
         self._record.record_state(
-            state, message, err, container=container, node_condition=node_condition, discarded_files=discarded_files
+            state,
+            message,
+            err,
+            container=container,
+            node_condition=node_condition,
+            discarded_files=discarded_files,
+            was_unreached=was_unreached,
         )
         if state.is_terminal:
             self._end_checks()

@@ -102,6 +102,7 @@ class TaskRecord:
         node_condition: str = "",
         discarded_files: WrittenFiles | None = None,
         is_checked: bool = False,
+        was_unreached: bool = False,
     ) -> None:
         """Record a state, then report it.
 
@@ -128,6 +129,7 @@ class TaskRecord:
             folders=self.status.folders,
             named_volumes=self.status.named_volumes,
             is_checked=(is_checked or self.status.is_checked) and state is TaskState.RUNNING,
+            was_unreached=was_unreached,
         )
         if state <= TaskState.STARTING:
             self._journal.write(replace(self.accepted, status=status))

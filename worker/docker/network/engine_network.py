@@ -152,6 +152,9 @@ class EngineNetwork:
     async def is_idle(self, _pid: int, /) -> bool:
         return False  # the Engine's API does not list a container's sockets
 
+    async def was_reached(self, _task_id: str, /) -> bool:
+        return True  # the Engine's API has no such counter
+
     async def has_connection(self, _address: str, _pid: int, /) -> bool:
         return False  # this node's tasks are on no overlay network
 

@@ -119,6 +119,11 @@ def test_the_old_version_never_starts_on_what_a_failed_conversion_has_left(world
     assert (world.copies, [v for v in world.snapshot.all(ManagedVolume) if v.copies]) == ({}, [])
 
 
+def test_a_version_without_a_health_check_that_converts_for_long_and_then_crashes_is_undone(world):
+    world.workers, world.crash_after["db:2"] = {"db:2"}, 45
+    assert (world.up(shop(db=2, migrate=1, web=1)).phase, world.data[DATA]) == ("undone", ("db:1", "row", "db:1"))
+
+
 def test_a_conversion_is_also_undone_if_the_service_rolls_back_by_itself(world):
     world.up(shop(db="bad", migrate=1, web=1), policy="")
     world.run_for(60)
@@ -134,11 +139,13 @@ def test_a_write_between_the_point_and_the_stop_of_the_old_version_survives_the_
     assert world.data[DATA] == ("db:1", "row", "late row", "db:1")
 
 
-@pytest.mark.parametrize("cause", ["it has served", "it never listened"])
+@pytest.mark.parametrize("cause", ["it has served", "it never listened", "it was reached unseen"])
 def test_data_that_a_client_may_have_written_is_not_restored_unasked(world, cause):
     if cause == "it never listened":
         world.workers = {"db:0", "db:2"}
         world.up(shop(db=0, migrate=1, web=1))
+    if cause == "it was reached unseen":
+        world.workers = world.reached_unseen = {"db:2"}
     world.crash_after["db:2"] = 2
     status = world.up(shop(db=2, migrate=1, web=1))
     assert (status.phase, "db:2" in world.data[DATA]) == ("undone", True)
@@ -250,7 +257,7 @@ def interrupt(world, at_round, victim, down_seconds):
     world.after_round.append(strike)
 
 
-FAULTS = [("leader", 0), ("node", 5), pytest.param("node", 45, marks=pytest.mark.thorough)]
+FAULTS = [("node", 5), *(pytest.param(*fault, marks=pytest.mark.thorough) for fault in (("leader", 0), ("node", 45)))]
 
 
 @pytest.mark.parametrize(("victim", "down_seconds"), FAULTS)
@@ -260,7 +267,7 @@ def test_a_rollback_with_data_is_whole_or_absent_whatever_dies(world, at_round, 
     before = world.data[DATA]
     interrupt(world, at_round, victim, down_seconds)
     status = roll_back(world)
-    world.lead_for(90)
+    world.lead_for(down_seconds + 15)
 
     rows = [write for write in world.data[DATA] if write != "db:1"]
     if status.stage:
@@ -276,7 +283,7 @@ def test_a_rollback_with_data_is_whole_or_absent_whatever_dies(world, at_round, 
 def test_a_failed_conversion_loses_no_row_whatever_dies(world, at_round, victim, down_seconds):
     interrupt(world, at_round, victim, down_seconds)
     status = world.up(shop(db="bad", migrate=1, web=1))
-    world.lead_for(90)
+    world.lead_for(down_seconds + 15)
 
     assert ("row" in world.data[DATA], unfinished_operations(world.snapshot)) == (True, ())
     assert running_images(world) == ["db:1", "web:1"]
