@@ -3,6 +3,7 @@
 A volume's data is a tuple of writes. A task writes its image once it starts, so the data shows what has run on it.
 """
 
+from collections.abc import Callable
 from typing import Any
 
 from lib.managers.features import FEATURES
@@ -41,6 +42,8 @@ class PointWorld(ReleaseWorld):
         """Images that never listen."""
         self.reached_unseen: set[str] = set()
         """Those of them that accept a connection between two polls of their listeners."""
+        self.before_work: Callable[[], None] = lambda: None
+        """Called before each step of the nodes and the leader."""
         self._last_writers: dict[str, str] = {}
         self._results: dict[str, VolumeJobResult] = {}
         for node in list(self.snapshot.nodes()):
@@ -69,6 +72,7 @@ class PointWorld(ReleaseWorld):
         super().run_for(seconds)
 
     def _work(self) -> None:
+        self.before_work()
         now = self.clock.now()
         for node in self.snapshot.nodes():
             for job in jobs_on(self.snapshot, node.id) if node.id not in self.dead else ():

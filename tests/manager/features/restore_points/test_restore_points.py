@@ -244,7 +244,7 @@ def interrupt(world, at_round, victim, down_seconds):
     """Kill the leader, or cut the power of the volume's node for a while, after so many rounds."""
     node_id, rounds, boot_at = home(world), iter(range(1_000_000)), []
 
-    def strike(_):
+    def strike():
         if next(rounds) == at_round:
             world.elect()
             if victim == "node":
@@ -254,14 +254,14 @@ def interrupt(world, at_round, victim, down_seconds):
             boot_at.clear()
             world.boot(node_id)
 
-    world.after_round.append(strike)
+    world.before_work = strike
 
 
 FAULTS = [("node", 5), *(pytest.param(*fault, marks=pytest.mark.thorough) for fault in (("leader", 0), ("node", 45)))]
 
 
 @pytest.mark.parametrize(("victim", "down_seconds"), FAULTS)
-@pytest.mark.parametrize("at_round", range(14))
+@pytest.mark.parametrize("at_round", range(10))
 def test_a_rollback_with_data_is_whole_or_absent_whatever_dies(world, at_round, victim, down_seconds):
     migrate(world)
     before = world.data[DATA]
@@ -279,7 +279,7 @@ def test_a_rollback_with_data_is_whole_or_absent_whatever_dies(world, at_round, 
 
 
 @pytest.mark.parametrize(("victim", "down_seconds"), FAULTS)
-@pytest.mark.parametrize("at_round", range(22))
+@pytest.mark.parametrize("at_round", range(17))
 def test_a_failed_conversion_loses_no_row_whatever_dies(world, at_round, victim, down_seconds):
     interrupt(world, at_round, victim, down_seconds)
     status = world.up(shop(db="bad", migrate=1, web=1))
