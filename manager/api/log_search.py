@@ -13,12 +13,13 @@ from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.tasks.log_deduplication import with_chunks
 from pyswarm.common.rules.tasks.log_search import RETENTION_DAYS, RETENTION_SECONDS
 from pyswarm.manager.api.access.logs import LogReader
+from pyswarm.manager.api.access.scope import Scope
 from pyswarm.manager.core.volumes.locations import name_list
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import NotFound
 from pyswarm.proto.model.objects import Node, Task
 from pyswarm.proto.model.spec import MAIN_CONTAINER, container_names
-from pyswarm.proto.model.states import Role, TaskState
+from pyswarm.proto.model.states import NodeState, Role, TaskState
 from pyswarm.proto.v1 import logs_pb2 as pb
 
 _TASK_ID_CHARACTERS_MIN: Final = 12
@@ -55,13 +56,14 @@ class Search:
         self._now = now
         self.has_filter = bool(request.options.text or request.search.release)
         self._is_found = bool(service_ids or tasks)
-        self._selection = _selection(snapshot, request, service_ids, tasks)
+        self._selection = _selection(snapshot, request, service_ids, tasks, reader.rights.scope)
         self._task_nodes = {task.node_id for task in tasks}
 
         self._silent = {node.id for node in self.nodes()}
         self._reached: dict[str, float] = {}
         """How far each node has come that is neither silent nor finished."""
         self._announced = 0.0
+        self._has_hidden_logs = False
         self._missing: list[str] = []
         self._sources: dict[tuple[str, str], tuple[str, str]] = {}
         """By task and container: the node that sends a log and the node that it comes from; empty if it is hidden."""
@@ -73,9 +75,15 @@ class Search:
             return []
         if self._request.task_ids:
             return list(filter(None, map(self._snapshot.node, self._task_nodes)))
-        nodes = self._snapshot.nodes()
-        # One without a hostname never had a session, and one that uses Docker Engine has no archive.
-        return [n for n in nodes if n.id in self._task_nodes or (n.description.hostname and not n.description.runtime)]
+        start = self._start()
+        return [node for node in self._snapshot.nodes() if node.id in self._task_nodes or _may_have_logs(node, start)]
+
+    def _start(self) -> float:
+        """Return the time before which none of the requested lines were written, or are kept."""
+        assert self._selection is not None
+        services = map(self._snapshot.service, self._selection.service_ids) if self._selection.skips_namesakes else ()
+        created_at = min((service.created_at for service in services if service is not None), default=0.0)
+        return max(self._request.options.since, created_at, self._now - RETENTION_SECONDS)
 
     def selection_for(self, node: Node, listening: Collection[str]) -> pb.LogSelection:
         assert self._selection is not None
@@ -94,11 +102,8 @@ class Search:
         # A minute's margin, so that asking for exactly that long is not answered with this.
         if 0 < options.since < oldest - 60:
             messages += self._gap(f"the logs of tasks that were removed over {RETENTION_DAYS} days ago are deleted")
-        services = list(filter(None, map(self._snapshot.service, self._selection.service_ids)))
-        if services and self._selection.skips_namesakes:
-            oldest = max(oldest, min(service.created_at for service in services))
         lost = self._snapshot.cluster.lost_logs if self._snapshot.cluster is not None else {}
-        if names := [name for name, removed_at in lost.items() if removed_at > max(oldest, options.since)]:
+        if names := [name for name, removed_at in lost.items() if removed_at > self._start()]:
             messages += self._gap(f"lines may be missing: the logs of {_nodes(names)} were lost at removal")
         return messages
 
@@ -141,6 +146,8 @@ class Search:
         is_unordered = self._selection is None and not self._request.options.follow
         if self._silent or is_unordered or (reached := min(self._reached.values(), default=inf)) <= self._announced:
             return []
+        if self._has_hidden_logs and reached < inf:
+            return []  # how far a search has come tells something about the logs that it scans
         self._announced = reached
         messages = [pb.LogMessage(reached=reached)]
         if reached == inf and self._missing:
@@ -148,9 +155,9 @@ class Search:
             messages[:0] = self._gap(f"{nodes} did not answer: logs of tasks that ran there earlier are missing")
         return messages
 
-    def silent_bystanders(self) -> list[str]:
-        """Return the nodes that have not answered, and have none of the tasks that the managers know."""
-        return sorted(self._silent - self._task_nodes)
+    def silent_nodes(self, *, with_tasks: bool) -> list[str]:
+        """Return the nodes that have not answered: those that have tasks which the managers know, or the others."""
+        return sorted(self._silent & self._task_nodes if with_tasks else self._silent - self._task_nodes)
 
     def check_found(self) -> None:
         """Raise NotFound if the request's name stands for nothing, not even for a log."""
@@ -180,6 +187,7 @@ class Search:
         if is_forged:
             return []
         if not self._reader.may_read(snapshot, source):
+            self._has_hidden_logs = True
             self._sources.setdefault(key, ("", ""))
             if not self._reader.may_know_of(snapshot, source):
                 return []
@@ -213,15 +221,29 @@ class Search:
         return [pb.LogMessage(gap=pb.LogGap(message=text))] if is_new else []
 
 
+def _may_have_logs(node: Node, start: float) -> bool:
+    # One without a hostname never had a session, and one that uses Docker Engine has no archive.
+    has_archive = bool(node.description.hostname) and not node.description.runtime
+    was_gone = node.status.state in (NodeState.DOWN, NodeState.DISCONNECTED) and node.status.changed_at < start
+    return has_archive and not was_gone
+
+
 def _nodes(names: Collection[str]) -> str:
     return f"{'node' if len(names) == 1 else 'nodes'} {name_list(sorted(names))}"
 
 
 def _selection(
-    snapshot: Snapshot, request: pb.SubscribeLogsRequest, service_ids: Sequence[str], tasks: Sequence[Task]
+    snapshot: Snapshot,
+    request: pb.SubscribeLogsRequest,
+    service_ids: Sequence[str],
+    tasks: Sequence[Task],
+    scope: Scope | None,
 ) -> pb.LogSelection | None:
     """Return None if it is enough to read the logs of the tasks that the managers know, as Docker does."""
     search, options = request.search, request.options
+    if scope is not None and search.stack and not scope.has_stack(search.stack):
+        return None
+
     has_filter = bool(options.text or search.release)
     has_run = any(task.state >= TaskState.STARTING and task.state is not TaskState.REJECTED for task in tasks)
     is_tail_per_task = options.tail >= 0 and not search.is_tail_total and (has_run or not options.tail)
@@ -235,7 +257,7 @@ def _selection(
     if request.task_ids:
         selection.task_ids.extend(task.id for task in tasks)
     elif search.name:
-        selection.service_name = search.name
+        selection.service_name = search.name if scope is None or scope.has_name(search.name) else ""
         selection.task_ids.extend([search.name] * (len(search.name) >= _TASK_ID_CHARACTERS_MIN))
     if len(services) == 1 and not search.stack:
         selection.service_name = services[0].spec.name

@@ -265,9 +265,12 @@ class LogBroker:
 
         # A node that hangs must not hold up the logs of services that it does not run.
         if (search := subscription.search) is not None:
-            for node_id in search.silent_bystanders():
+            for node_id in search.silent_nodes(with_tasks=False):
                 self._send(node_id, pb.LogSubscription(id=subscription.id, close=True))
                 subscription.publishing.discard(node_id)
+                subscription.add_notes(search.finish(node_id, is_missing=True))
+            # New lines wait for the stored ones, so following waits for no node at all.
+            for node_id in search.silent_nodes(with_tasks=True) if subscription.options.follow else ():
                 subscription.add_notes(search.finish(node_id, is_missing=True))
         self._end_when_complete(subscription)
 

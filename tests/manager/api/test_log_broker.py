@@ -1,7 +1,9 @@
 """The log broker: which nodes it waits for, which it reports as missing, and when a stream ends."""
 
 import asyncio
+import math
 from collections.abc import AsyncIterator
+from contextlib import aclosing
 
 import pytest
 from lib.raft.single_node import SingleNodeConsensus
@@ -259,7 +261,6 @@ async def test_an_agent_that_knows_no_filters_is_never_asked_to_search(broker: L
     serving = [asyncio.create_task(serve(broker, node, "no hit")) for node in ("n1", "n2")]
     assert await notices_and_lines(broker, search_request("crash")) == [
         "node n1 runs an earlier version, which cannot search its logs: upgrade it, or read them unfiltered",
-        "node n3 did not answer: logs of tasks that ran there earlier are missing",
     ]
     assert "no hit" in await notices_and_lines(broker, search_request(""))
     for task in serving:
@@ -274,7 +275,20 @@ async def test_a_node_that_hangs_does_not_hold_up_the_logs_of_other_nodes_tasks(
     tasks = [asyncio.create_task(serve(broker, "n1", "of n1")), asyncio.ensure_future(anext(hanging))]
     assert await notices_and_lines(broker, search_request("")) == [
         "of n1",
-        "nodes n2 and n3 did not answer: logs of tasks that ran there earlier are missing",
+        "node n2 did not answer: logs of tasks that ran there earlier are missing",
     ]
     await asyncio.gather(*tasks)
+    await hanging.aclose()
+
+
+async def test_following_goes_on_without_a_node_that_hangs(broker: LogBroker, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(logs, "LISTENING_SECONDS_MAX", 0.2)
+    hanging = broker.listen("n1", searches=True)
+    instruction = asyncio.ensure_future(anext(hanging))
+    request = pb.SubscribeLogsRequest(service_ids=["db"], options={"tail": -1, "follow": True}, search={})
+
+    async with asyncio.timeout(TIMEOUT_SECONDS), aclosing(broker.subscribe(request)) as messages:
+        gap, end = await anext(m async for m in messages if m.gap.message), await anext(messages)
+    assert (gap.gap.message.startswith("nodes n1 and n2 did not answer"), end.reached) == (True, math.inf)
+    await instruction
     await hanging.aclose()

@@ -1,8 +1,10 @@
 """Stored logs from the client library through a real manager, agent and runtime, after their tasks have gone."""
 
 import asyncio
+import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing
+from math import inf
 from typing import Any
 
 import grpc.aio
@@ -125,6 +127,10 @@ async def test_a_reused_name_hides_earlier_logs_from_those_who_could_not_read_th
             assert await read(lambda user=user: user.channel(cluster.leader), **query) == expected, name
     # The answer does not tell whether a hidden log has the text.
     assert await read(lambda: users["after"].channel(cluster.leader), stack="blog", text="absent") == ([], hidden)
+    async with users["after"].channel(cluster.leader) as channel:
+        request = logs_pb2.SubscribeLogsRequest(search={"stack": "blog"}, options={"text": "first", "tail": 1})
+        progress = [each.reached async for each in logs_pb2_grpc.LogsStub(channel).SubscribeLogs(request)]
+    assert {reached for reached in progress if reached > 1} == {inf}
     for query in ({"stack": "blog"}, {"name": "blog_web"}):
         with pytest.raises(NotFound):
             await read(lambda: outsider.channel(cluster.leader), **query)
@@ -136,7 +142,9 @@ async def test_a_reused_name_hides_earlier_logs_from_those_who_could_not_read_th
 async def test_nodes_that_are_down_or_removed_are_named(worker: RelayWorker):
     root = worker.cluster.leader.root_channel
     await run(worker, "gaps_web", "echo here")
-    worker.cluster.write(Create(a_node("w9", state=NodeState.DOWN)))
+    node = a_node("w9")
+    status = replace(node.status, state=NodeState.DOWN, changed_at=time.time())
+    worker.cluster.write(Create(replace(node, status=status)))
     assert await read(root, name="gaps_web") == (
         ["here"],
         ["node w9 did not answer: logs of tasks that ran there earlier are missing"],
