@@ -123,7 +123,11 @@ def measure_search(lab: Lab, megabytes: int) -> dict[str, float]:
     worker = lab.host("w1")
     files = f"{NodePaths(worker.state).log_archive}/*/*.stdout"
     grep = ("sh", "-c", f"exec grep --line-buffered -hsF {NEEDLE} {files}")
-    lab.wait_until(lambda: worker.run(*grep, check=False).returncode == 0, "the log to be archived")
+    lab.wait_until(
+        lambda: worker.run(*grep, check=False).returncode == 0,
+        "the log to be archived",
+        timeout_seconds=TIMEOUT_SECONDS,
+    )
 
     search = ("pyswarm", "service", "logs", "--raw", "--grep", NEEDLE, "haystack")
     runs: dict[str, list[dict[str, float]]] = {"grep": [], "search": [], "fixed": []}

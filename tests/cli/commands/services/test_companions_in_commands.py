@@ -124,7 +124,7 @@ async def test_log_lines_are_ordered_across_containers_and_keep_their_name() -> 
         for name, times in (("app", (3, 4)), ("migrate", (1, 2))):
             yield LogMessage(task_id="t1", container=name, pieces=[LogLines(timestamp=at) for at in times])
 
-    containers = [each.container async for each in in_timestamp_order(arriving())]
+    containers = [each.container async for each in in_timestamp_order(arriving()) for _ in each.pieces]
     task = {"task_id": "t1", "task_name": "web.1", "node_name": "w1"}
     origins = [line_prefix(LogOrigin(container=name, **task), LogStyle(), "|") for name in containers]
     assert origins == ["web.1/migrate.t1@w1    | "] * 2 + ["web.1/app.t1@w1    | "] * 2

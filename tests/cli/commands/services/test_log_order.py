@@ -42,3 +42,21 @@ async def test_the_line_buffer_is_bounded():
 
 async def test_missing_logs_are_reported_last():
     assert await read(LogMessage(task_id="b", note="node n2 is away"), line("a", 1.0, "1")) == ["1", "node n2 is away"]
+
+
+async def test_a_search_releases_the_lines_that_it_has_passed_and_splits_messages_only_for_that():
+    def batch(task: str, *times: float) -> LogMessage:
+        return LogMessage(task_id=task, pieces=[{"timestamp": at} for at in times])
+
+    released = []
+
+    async def arriving() -> AsyncIterator[LogMessage]:
+        yield batch("a", 1, 2, 4, 5, 8)
+        yield batch("b", 3, 9)
+        yield LogMessage(reached=6)
+        assert released == [[1, 2], [3], [4, 5]]
+        yield batch("c", 7)
+
+    async for message in in_timestamp_order(arriving()):
+        released.append([chunk.timestamp for chunk in message.pieces])
+    assert released[3:] == [[7], [8], [9]]
