@@ -48,15 +48,25 @@ class ShownLine(Struct, frozen=True, array_like=True):
 
 def hit_segments(line: bytes, wanted: str) -> tuple[Segment, ...]:
     """Return a line that a search has found, with the text marked. If it must be cut, the text is kept."""
-    pattern = re.compile(f"({re.escape(wanted)})", re.IGNORECASE)
     start = max(0, line.lower().find(wanted.encode(errors="replace").lower()) - HIT_BYTES_MAX // 2)
     start = min(start, max(0, len(line) - HIT_BYTES_MAX))
 
     segments: list[Segment] = [(f"{start} earlier bytes … ", "dim")] if start else []
     for text, classes in segments_of(line[start:], HIT_BYTES_MAX):
-        pieces = pattern.split(text, maxsplit=_MARKS_MAX)
-        segments += [(piece, "mark" if index % 2 else classes) for index, piece in enumerate(pieces) if piece]
+        segments += _marked(text, classes, wanted)
     return tuple(segments)
+
+
+def _marked(text: str, classes: str, wanted: str) -> list[Segment]:
+    lowered = text.lower()
+    if len(lowered) != len(text):  # its positions would not be those of the text
+        lowered = text
+
+    segments, start = [], 0
+    while len(segments) < 2 * _MARKS_MAX and (at := lowered.find(wanted.lower(), start)) >= 0:
+        segments += [(text[start:at], classes), (text[at : at + len(wanted)], "mark")]
+        start = at + len(wanted)
+    return [segment for segment in (*segments, (text[start:], classes)) if segment[0]]
 
 
 def segments_of(line: bytes, bytes_max: int = LINE_BYTES_MAX) -> tuple[Segment, ...]:

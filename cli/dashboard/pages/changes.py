@@ -14,7 +14,7 @@ from pyswarm.common.specs.storage.image_mounts import SEED_DIGEST_LABEL
 
 _DIGEST: Final = re.compile(r"@?(?:sha256:)?\b[0-9a-f]{64}\b")
 _CONTAINERS: Final = re.compile(r"\b(?:task_template|container_spec)\.")
-_DIFFERENCE: Final = re.compile(r" *[a-z_]+(?:\.[\w-]+)*: ")
+_DIFFERENCE: Final = re.compile(r" *(?:[a-z_]+|[a-z_]+\.[\w.-]+): ")
 _ENTRY: Final = re.compile(r"(?P<key>\S+) changed: (?P<rest>.*)")
 _NAMES: Final = {
     "env": "variable",

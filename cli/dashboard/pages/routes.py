@@ -26,6 +26,7 @@ from pyswarm.cli.view.services.routes import (
 from pyswarm.common.validation.route_inheritance import is_closed
 from pyswarm.common.values.human import ago, human_duration
 from pyswarm.common.values.route_options import format_options
+from pyswarm.proto.errors import Problem
 from pyswarm.proto.model.routes import CertificateStatus
 
 _ROUTES: Final = RoutesQuery(with_traffic=True)
@@ -62,7 +63,7 @@ def content(view: ClusterView, request: Request) -> Content:
         ui.text_filter(request, "Filter routes"),
     ]
     overview = result.value or RouteOverview()
-    warnings = [
+    warnings: list[Problem | str] = [
         *path_warnings(overview, routes_of_stack(view, overview, request.stack)),
         *overview.warnings,
         *task_warnings(overview.proxy_tasks, with_traffic=True),
