@@ -39,6 +39,7 @@ from pyswarm.common.restic import output as restic_output
 from pyswarm.common.restic import repository
 from pyswarm.common.rules.network.floating_address import parse_floating_address
 from pyswarm.common.rules.node_support import platforms, windows
+from pyswarm.common.rules.tasks.log_search import check_search
 from pyswarm.common.specs import (
     affinity,
     autoscale,
@@ -303,6 +304,7 @@ PARSERS: Final[Mapping[str, Parser]] = {
     "common/rules/node_support/platforms.py:parse_platforms": lambda text: platforms.parse_platforms(text.split(",")),
     "common/rules/node_support/windows.py:parse_isolation": windows.parse_isolation,
     "common/rules/node_support/windows.py:split_short_mount": windows.split_short_mount,
+    "common/rules/tasks/log_search.py:check_search": partial(check_search, context=0),
     "common/specs/storage/mount_text.py:parse_volume": mount_text.parse_volume,
     "common/specs/storage/mount_text.py:tmpfs_mount": lambda text: mount_text.tmpfs_mount("/t", text.split(",")),
     "common/specs/security_options.py:parse_security_options": lambda text: security_options.parse_security_options(

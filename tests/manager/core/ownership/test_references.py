@@ -68,7 +68,7 @@ BackupPolicy: target schedule keep
 BackupStatus: error
 BackupTarget: url key
 ChallengeRecord: name zone value provider removal_error failed_secret_id
-Cluster: blacklist floating_address default_user_namespace
+Cluster: blacklist floating_address default_user_namespace lost_logs
 ClusterImage: name digest keepers holders architecture stack inputs_digest built_on
 ClusterSpec: default_address_pools mesh_nodes labels without_effect
 ClusterVolume: options labels copy_id standby_node_id conflict pool_error standby_group replica_node_ids alerts
@@ -182,6 +182,7 @@ Ulimit: name
 UpdateConfig: canary
 UpdateStatus: message
 WrittenFiles: paths error
+User: access_since
 UserKey: label
 UserSpec: name stacks domains
 VirtualAddress: address
