@@ -48,6 +48,9 @@ prune_filter_option = click.option(
     help="Provide filter values: until=TIME, label=NAME[=VALUE]",
 )
 no_trunc_option = click.option("--no-trunc", is_flag=True, help="Do not truncate output")
+backup_target_option = click.option(
+    "--target", default="", metavar="TARGET", help="Backup target (default: the volume's, or the cluster's only one)"
+)
 address_options = all_of(
     click.option(
         "--advertise-addr",

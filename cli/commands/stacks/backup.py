@@ -6,8 +6,7 @@ from pyswarm.cli.client.control import connect
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.following import background_wait, run_and_follow
-from pyswarm.cli.commands.shared import echo_prediction, echo_stderr, echo_warnings
-from pyswarm.cli.commands.volumes.operations import target_option
+from pyswarm.cli.commands.shared import backup_target_option, echo_prediction, echo_stderr, echo_warnings
 from pyswarm.cli.flags.waiting import wait_options
 from pyswarm.cli.library.stacks.backup import check_complete, plan_backup, refusals_of, wait_for_backup
 from pyswarm.cli.settings import Settings
@@ -20,7 +19,7 @@ from pyswarm.common.printable import escape_line
     help="Back up the volumes of a stack. Tasks are paused briefly, as by `volume backup`. A warning names the data "
     "that is left out, and the command fails if a volume could not be backed up.",
 )
-@target_option
+@backup_target_option
 @click.option("--dry-run", is_flag=True, help="Show what would be backed up, and change nothing")
 @wait_options("the backups end")
 @click.argument("name", metavar="STACK")

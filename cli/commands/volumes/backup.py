@@ -7,14 +7,8 @@ import click
 
 from pyswarm.cli.command_classes import Command, all_of
 from pyswarm.cli.commands import pass_settings
-from pyswarm.cli.commands.shared import echo_warnings
-from pyswarm.cli.commands.volumes.operations import (
-    call,
-    node_option,
-    operation_wait_options,
-    run_operation,
-    target_option,
-)
+from pyswarm.cli.commands.shared import backup_target_option, echo_warnings
+from pyswarm.cli.commands.volumes.operations import call, node_option, operation_wait_options, run_operation
 from pyswarm.cli.flags.cluster_volumes import OPTION_FLAGS, parse_cluster_options
 from pyswarm.cli.library.volumes.backups import start_backup
 from pyswarm.cli.settings import Settings
@@ -31,7 +25,7 @@ from pyswarm.proto.errors import InvalidArgument
         "No earlier backup expires."
     ),
 )
-@target_option
+@backup_target_option
 @click.option("--live", is_flag=True, help="Do not freeze the tasks; a database's backup may then be corrupt")
 @node_option
 @operation_wait_options

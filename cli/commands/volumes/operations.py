@@ -30,9 +30,6 @@ T = TypeVar("T")
 node_option = click.option(
     "--node", default="", metavar="NODE", help="Node that has the volume, if several have one of this name"
 )
-target_option = click.option(
-    "--target", default="", metavar="TARGET", help="Backup target (default: the volume's, or the cluster's only one)"
-)
 operation_wait_options = wait_options("the operation ends")
 
 

@@ -14,8 +14,8 @@ from pyswarm.cli.client.storage.backup_targets import TargetBackupsClient, conne
 from pyswarm.cli.client.storage.volumes import VolumesClient
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands import pass_settings
-from pyswarm.cli.commands.shared import echo_list, echo_stderr, format_option, quiet_option
-from pyswarm.cli.commands.volumes.operations import node_option, operation_wait_options, run_operation, target_option
+from pyswarm.cli.commands.shared import backup_target_option, echo_list, echo_stderr, format_option, quiet_option
+from pyswarm.cli.commands.volumes.operations import node_option, operation_wait_options, run_operation
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.volumes import target_contents as view
 from pyswarm.common.atomic_file import Sync, open_atomic
@@ -104,7 +104,7 @@ def restore(
     help="Protect a backup from expiry. The backups of other volumes that were made with it are protected too. "
     "ID may be `latest`. `:cluster` stands for the cluster's state.",
 )
-@target_option
+@backup_target_option
 @click.argument("name", metavar="VOLUME")
 @click.argument("id", metavar="ID")
 @pass_settings
@@ -116,7 +116,7 @@ def protect(settings: Settings, target: str, name: str, id: str) -> None:
     cls=Command,
     help="Let a protected backup expire again. This includes the other volumes' backups that were made with it.",
 )
-@target_option
+@backup_target_option
 @click.argument("name", metavar="VOLUME")
 @click.argument("id", metavar="ID")
 @pass_settings
@@ -135,7 +135,7 @@ def _set_protection(settings: Settings, selector: pb.BackupSelector, *, is_prote
     help="Copy one file from a backup to this machine. The volume is not changed. ID may be `latest`, and PATH starts "
     "at the volume's root. DEST is a file, a directory, or `-` for standard output (default: the current directory).",
 )
-@target_option
+@backup_target_option
 @click.option("-f", "--force", is_flag=True, help="Replace the destination if it exists")
 @click.argument("name", metavar="VOLUME")
 @click.argument("id", metavar="ID")
