@@ -166,8 +166,8 @@ def test_a_program_that_only_waits_for_a_lost_task_gets_a_reset(nodes: Nodes, lo
         async def until_readable() -> None:
             async with asyncio.timeout(TIMEOUT_SECONDS), asyncio.TaskGroup() as group:
                 running = group.create_task(nodes[survivor].overlay.run())
-                while len(select.select(waiting, [], [], 0)[0]) < len(waiting):  # noqa: ASYNC110
-                    await asyncio.sleep(0.02)
+                for connection in waiting:
+                    await asyncio.to_thread(select.select, [connection], [], [], TIMEOUT_SECONDS)
                 running.cancel()
 
         nodes.run(until_readable())
