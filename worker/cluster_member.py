@@ -205,17 +205,17 @@ class ClusterMember:
         await self.connected()
         await self._sessions.reconnect()
 
-    async def announce_leave(self, leave_raft: Callable[[], Awaitable[None]] | None = None) -> None:
-        """Notify the managers, if reachable, that this node is leaving. The caller must remove its tasks."""
+    async def announce_leave(self, leave_raft: Callable[[], Awaitable[None]] | None = None) -> bool:
+        """Notify the managers that this node is leaving, and return whether they were reached.
+
+        The caller must remove its tasks.
+        """
+        was_connected = self._contact.connected.is_set()
         self._sessions.stop_reconnecting()
         await _notify_best_effort(self._sessions.withdraw())
         if leave_raft is not None:
             await _notify_best_effort(leave_raft())
-        await _notify_best_effort(self._sessions.send_leave(is_permanent=True))
-
-    @property
-    def is_connected(self) -> bool:
-        return self._contact.connected.is_set()
+        return await _notify_best_effort(self._sessions.send_leave(is_permanent=True)) and was_connected
 
     async def give_up_logs(self, *, hands_over: bool) -> None:
         """Erase the logs of the cluster that this node has left, after handing them to a manager if it can."""
@@ -273,9 +273,11 @@ class ClusterMember:
         await self._listener.problem_changed(await self._left_behind.explain(problem) if problem is not None else None)
 
 
-async def _notify_best_effort(notification: Awaitable[None]) -> None:
-    """Notify the managers before shutting down; only log if they are unreachable."""
+async def _notify_best_effort(notification: Awaitable[None]) -> bool:
+    """Notify the managers before shutting down; only log, and return False, if they are unreachable."""
     try:
         await notification
     except (SwarmError, TimeoutError) as error:
         log.warning("failed to notify the managers", reason=str(error))
+        return False
+    return True

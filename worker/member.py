@@ -232,11 +232,10 @@ class NativeMember:
     async def leave(self) -> None:
         """Leave the cluster: notify the managers if they are reachable, and clean up locally in any case."""
         self._floating.leave()
-        has_managers = self._member.is_connected and self._member.has_other_managers
-        await self._member.announce_leave(self._leave_raft)
+        has_contact = await self._member.announce_leave(self._leave_raft)
         await self._volume_jobs.leave()
         await self._agent.remove_everything()
-        await self._member.give_up_logs(hands_over=has_managers)
+        await self._member.give_up_logs(hands_over=has_contact and self._member.has_other_managers)
 
     async def end_tasks(self) -> None:
         self._volume_jobs.begin_shutdown()
