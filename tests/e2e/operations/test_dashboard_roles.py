@@ -38,7 +38,7 @@ USERS = {
 
 HAS_HAPPENED: dict[str, Callable[[Any], bool]] = {
     "scale": lambda service: service.spec.mode.replicated.replicas == 4,
-    "restart": lambda service: service.spec_version > 1,
+    "restart": lambda service: service.spec_version > 2,
     "rollback": lambda service: service.spec.task_template.container_spec.image.endswith(":1"),
     "pause": lambda service: service.update_status.state is UpdateState.PAUSED,
     "resume": lambda service: service.update_status.state is UpdateState.UPDATING,
