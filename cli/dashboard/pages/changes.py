@@ -70,7 +70,7 @@ def _line_in_words(line: str) -> str:
     name = _NAMES.get(path) or path.replace("_", " ")
     old, new = (_value_in_words(path, _DIGEST.sub("", value)) for value in (old, new))
     if not arrow:
-        return _DIGEST.sub("", f"{name} {change}" if path in _NAMES else f"{name}: {change}")
+        return _DIGEST.sub("", f"{name} {change}" if path in _NAMES or change == "changed" else f"{name}: {change}")
     subject = f"{name} {entry['key']}" if entry else name
     if old != new:
         return f"{subject}: {old or 'none'} → {new or 'none'}"

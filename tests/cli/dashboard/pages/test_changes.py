@@ -44,3 +44,7 @@ def spec(limits: Resources | None = None, force_update: int = 0, **fields: Any) 
 )
 def test_a_change_is_told_without_digests_or_secret_values(new: ServiceSpec, words: list[str]) -> None:
     assert in_words(differences(spec(), new)) == words
+
+
+def test_a_masked_value_is_only_said_to_have_changed() -> None:
+    assert in_words(differences(spec(args=("run", "one")), spec(args=("run", "two")))) == ["args changed"]
