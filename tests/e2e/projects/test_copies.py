@@ -5,7 +5,7 @@ import json
 import pytest
 from lib.projects.project_lab import BUSYBOX, Developer
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(300)]
 
 WEB = {
     "image": BUSYBOX,
@@ -21,6 +21,7 @@ def shell(developer: Developer, stack: str, script: str) -> str:
     return developer.run("compose", "-p", stack, "exec", "-T", "web", "sh", "-c", script).stdout
 
 
+@pytest.mark.journey("copies")
 def test_a_preview_has_the_data_and_no_way_out(developer: Developer) -> None:
     shop, copy = developer.name, f"{developer.name}-copy"
     project = {"services": {"web": WEB}, "volumes": {"data": {}}}
@@ -32,6 +33,9 @@ def test_a_preview_has_the_data_and_no_way_out(developer: Developer) -> None:
     (node,) = (task.host for task in developer.cluster.running(f"{shop}_web"))
     assert f"probably on {node} (on one node)" in developer.ok("up", "--name", copy, "--data-from", shop)
     assert shell(developer, copy, "cat /data/orders /site/upload /site/index.html").split() == ["order", "photo", "two"]
+    (replaced,) = developer.ok("data", "ls", "-q", copy).split()
+    developer.ok("data", "restore", replaced, "rescued")
+    assert (developer.folder / "rescued/index.html").read_text() == "one"
     shell(developer, copy, "echo test >> /data/orders")
     assert shell(developer, shop, "cat /data/orders /site/index.html").split() == ["order", "one"]
 
@@ -52,3 +56,16 @@ def test_a_preview_has_the_data_and_no_way_out(developer: Developer) -> None:
     assert (result["status"], developer.ok("stack", "ls", "-q").split()) == ("rehearsed", [shop])
     assert "rehearsal" not in developer.cluster.pyswarm("volume", "ls", "--nodes") + developer.ok("data", "ls")
     assert developer.get(developer.url(8071)) == "one"
+
+
+def test_the_copy_of_a_cluster_volume_is_a_local_one(developer: Developer) -> None:
+    shop, copy = developer.name, f"{developer.name}-copy"
+    project = {"services": {"web": WEB}, "volumes": {"data": {"driver": "cluster"}}}
+    developer.write({"compose.yaml": json.dumps(project), "site/index.html": "one"})
+    developer.ok("up")
+    shell(developer, shop, "echo order > /data/orders")
+
+    developer.ok("up", "--name", copy, "--data-from", shop)
+    assert shell(developer, copy, "cat /data/orders; rm /data/orders") == "order\n"
+    assert shell(developer, shop, "cat /data/orders") == "order\n"
+    assert f"Deleted volume {copy}_data" in developer.ok("down", "--name", copy, "--volumes")

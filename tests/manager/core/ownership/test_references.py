@@ -47,6 +47,7 @@ REFERENCES = {
 }
 
 WITHOUT_NEED = {
+    "what a copy was made from, and its volumes, which have owners of their own": "StackCopy.volumes",
     "records about a volume, which volume_owners.py reads": """
         DataLocation.name_on_node ManagedVolume.name Storage.name VolumeHome.volumes VolumeHome.written_volumes""",
     "they repeat another reference of the same object": """
@@ -151,6 +152,7 @@ Rollout: user_id services kept recreated restarted removed logins aborted_by sta
 ServiceCheck: service_id name
 SlotExits: slot
 StackLock: user reason
+StackCopy: source allowed state operation_ids failure node_ids
 Maintenance: user page
 Removal: stack depends_on dependent_ids replica_addresses
 RemovedUser: name key_ids
