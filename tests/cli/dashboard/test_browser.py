@@ -143,11 +143,12 @@ def test_an_action_is_confirmed_for_the_plan_in_its_dialog(
 
 
 def test_logs_can_be_paused_and_searched_and_keep_5000_lines(
-    cluster: StillCluster, server: Dashboard, tab: Any, expect: Any
+    cluster: StillCluster, server: Dashboard, tab: Any, expect: Any, monkeypatch: pytest.MonkeyPatch
 ):
+    monkeypatch.setattr(cluster, "stored_logs", [LogMessage(task_id="shop_web-1", timestamp=1, data=b"first")])
     go(tab, server, "/services/shop_web?tab=logs")
     status, lines = tab.locator(".logs-status"), tab.locator(".log-line")
-    expect(status).to_have_text("0 lines")
+    expect(status).to_have_text("1 line")
     cluster.log("shop_web-1", b"\n".join(b"\x1b[32mline \x1b[1m%d" % number for number in range(5200)))
     expect(status).to_have_text("5,000 lines · older ones are not shown")
     assert (lines.first.text_content(), lines.last.locator(".bold.fg-2").text_content()) == ("line 200", "5199")
@@ -158,11 +159,11 @@ def test_logs_can_be_paused_and_searched_and_keep_5000_lines(
     expect(status).to_contain_text("paused, 1 new")
     assert lines.last.text_content() == "line 5199"
 
+    cluster.stored_logs = [LogMessage(task_id="shop_web-2", timestamp=2, data=f"needle {MARKUP}".encode())]
     tab.keyboard.type("/NEEDLE")
-    expect(status).to_have_text("0 hits")
-    cluster.log("shop_web-2", f"needle {MARKUP}".encode())
     expect(tab.locator(".log-line.hit")).to_have_text(f"needle {MARKUP}")
     expect(tab.locator(".mark")).to_have_text("needle")
+    expect(status).to_have_text("1 hit")
 
     with tab.expect_download() as saving:
         tab.get_by_role("button", name="Download").click()
