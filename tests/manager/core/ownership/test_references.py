@@ -53,6 +53,8 @@ WITHOUT_NEED = {
     "they repeat another reference of the same object": """
         Identity.addresses OperationVolume.volume_id ReplicaVolume.source Rollout.undone_payloads
         VirtualAddress.network_id""",
+    "a restore point, which ends with its volume, and a volume that is on record from the start of its copy": """
+        PointVolume.name OperationVolume.new_name""",
     "`restore --as` reads only the original's backups": "OperationVolume.source_volume_id",
     "a release's own networks and volumes, which its specs name too": """
         Baseline.created_networks ReleaseOptions.seeded_volumes ReleaseOptions.stale_volumes Rollout.first_merges
@@ -87,6 +89,7 @@ CronStatus: message
 DataLocation: node_id node_name disk_id
 DataPath: address routed public_key lacks local_address rotated_key next_key
 DataUse: service_name service_id task_id
+DataWork: step operation_ids stopped
 Dependency: service
 Destination: url minimum_severity error remedy
 Device: source target permissions
@@ -125,12 +128,14 @@ NodeSpec: name labels
 NodeStatus: message addr
 NodeTrust: agent_bundle_digest agent_issuer_digest manager_bundle_digest manager_issuer_digest
 OneOff: service
-OperationVolume: repository backup_id new_copy_id old_copy_id displaced_copy_id source_device_id
+OperationVolume: repository backup_id new_copy_id old_copy_id displaced_copy_id source_device_id omission
 PendingJob: node_id snapshot_id
 Booking: node_id amounts
 NodeFailure: node_id
 Placement: constraints preferences affinities
 Platform: architecture os
+PointMark: stack purpose
+PointVolume: node_id node_name copy_id omission
 PortConfig: name protocol host_ip
 PortMapping: protocol
 Prefetch: node_id predecessor_id
@@ -147,7 +152,7 @@ HandChange: field user
 Release: stack
 ReleaseFailure: service reason remedy
 ReleaseOptions: policy commit watched_services pulling_services stale_services
-ReleaseStatus: user commit action phase note warnings completed_services lost_images
+ReleaseStatus: user commit action phase note warnings completed_services lost_images data_notes
 Rollout: user_id services kept recreated restarted removed logins aborted_by stages working steps
 ServiceCheck: service_id name
 SlotExits: slot
@@ -191,6 +196,7 @@ VirtualAddress: address
 VolumeCopy: node_id node_name reason device_id
 VolumeHome: node_id hostname writer_id host_paths
 VolumeOperation: copy_node_id source_node_id destination_node_id target error remedy reason label images
+VolumeOperation: former_images former_task_ids labels
 VolumeOwner: stack service_id guests
 VolumeSnapshot: label
 VolumeSpec: driver options labels
