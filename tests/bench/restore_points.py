@@ -95,17 +95,13 @@ class Database:
             try:
                 yield
             finally:
-                self._run(
-                    "psql",
-                    "-c",
-                    "select pg_terminate_backend(pid) from pg_stat_activity where application_name = 'pgbench'",
-                )
+                stop = "select pg_terminate_backend(pid) from pg_stat_activity where application_name = 'pgbench'"
+                self._host.run(*self._command("psql", "-c", stop), check=False)  # a restart has ended it already
                 load.communicate(timeout=TIMEOUT_SECONDS)
 
     def stop_and_copy(self) -> None:
         self._pyswarm("service", "scale", "--detach", "bench_db=0")
-        self._cluster.until(lambda: not self._cluster.running("bench_db"), "the database to stop", TIMEOUT_SECONDS)
-        copy = 'cp -a "$0" "$1" && sync -f "$1"'
+        copy = 'while [ -e "$0/pg/postmaster.pid" ]; do sleep 0.01; done; cp -a "$0" "$1" && sync -f "$1"'
         self._host.run("sh", "-c", copy, str(self._directory()), str(self._peer_copy), timeout_seconds=TIMEOUT_SECONDS)
         self._pyswarm("service", "scale", "--detach", "bench_db=1")
         self._wait()
