@@ -94,7 +94,7 @@ def test_a_deploy_and_its_rollback_with_data_outlast_a_kill(cluster: Cluster, de
             cluster.lab.host("w1").kill()
             cluster.lab.host("w1").boot()
         else:
-            cluster.lab.host("m1").run("kill", "-9", str(daemon_pid(cluster.lab.host("m1"), "manager")))
+            cluster.lab.host("m1").run("kill", "-9", str(daemon_pid(cluster.lab.host("m1"), "pyswarm-manager")))
         cluster.until(lambda: "Ready" in cluster.pyswarm("node", "ls"), "the manager to answer")
         developer.run("stack", "wait", name)
         project.wait_for_writes()
