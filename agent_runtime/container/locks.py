@@ -16,6 +16,9 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 
 T = TypeVar("T")
 
+OnDelay = Callable[[ContainerRecord], object]
+"""Is told which container has to wait."""
+
 
 class ContainerLocks:
     """Per-container locks. Shielded operations run in `tasks`."""
@@ -24,7 +27,7 @@ class ContainerLocks:
         self._inventory = inventory
         self._tasks = tasks
         self._operations: set[asyncio.Task[Any]] = set()
-        self._frozen_volumes: dict[asyncio.Event, tuple[frozenset[str], Callable[[], object]]] = {}
+        self._frozen_volumes: dict[asyncio.Event, tuple[frozenset[str], OnDelay]] = {}
         """The names of frozen volumes and their `on_delay`, keyed by the event that is set when their freeze ends."""
 
     @asynccontextmanager
@@ -37,7 +40,7 @@ class ContainerLocks:
 
     @contextmanager
     def delaying_writers(
-        self, volume_names: frozenset[str], *, on_delay: Callable[[], object] = lambda: None
+        self, volume_names: frozenset[str], *, on_delay: OnDelay = lambda _record: None
     ) -> Iterator[None]:
         """Within this context, delay the start of any container that would write to these volumes."""
         thawed = asyncio.Event()
@@ -52,7 +55,7 @@ class ContainerLocks:
         """Return once no freeze delays the container's start."""
         while (thawed := self._freeze_delaying(entry)) is not None:
             _, on_delay = self._frozen_volumes[thawed]
-            on_delay()
+            on_delay(entry.record)
             await thawed.wait()
 
     @asynccontextmanager

@@ -102,18 +102,19 @@ class PointJobs:
     @asynccontextmanager
     async def _between_versions(self, job: pb.VolumeJob) -> AsyncIterator[None]:
         """Enter once the former tasks have ended, and keep the next container from starting until the block ends."""
-        names, is_awaited = frozenset(volume.name for volume in job.volumes), asyncio.Event()
-        with self._parts.locks.delaying_writers(names, on_delay=is_awaited.set):
+        names, delayed = frozenset(volume.name for volume in job.volumes), asyncio.Queue[ContainerRecord]()
+        with self._parts.locks.delaying_writers(names, on_delay=delayed.put_nowait):
             self._check_last_writer(names, job.former_task_ids)  # the job may be late, or repeated after a crash
-            await is_awaited.wait()
-            if any(record.is_alive for record in self._writers(names)):
+            # A sidecar is restarted in place, and what it then writes would be missing from the copy.
+            is_restart = _task_of(await delayed.get()) in job.former_task_ids
+            if is_restart or any(record.is_alive for record in self._writers(names)):
                 raise FailedPrecondition("a container was to start while the old version was still running")
             async with _pause_limit():
                 yield
 
     def _check_last_writer(self, names: Collection[str], former_task_ids: Collection[str]) -> None:
         last = max(self._writers(names), key=lambda record: record.started_at, default=None)
-        if last is None or last.config.labels.get(TASK_LABEL, last.id) not in former_task_ids:
+        if last is None or _task_of(last) not in former_task_ids:
             raise FailedPrecondition("another container than the old version's has written the volumes")
 
     def _writers(self, names: Collection[str]) -> list[ContainerRecord]:
@@ -239,6 +240,10 @@ async def _pause_limit() -> AsyncIterator[None]:
             f"copying its latest changes would have paused its containers for more than {PAUSE_SECONDS_MAX:g} s",
             remedy="Make it a cluster volume, whose snapshots take no time.",
         ) from None
+
+
+def _task_of(record: ContainerRecord) -> str:
+    return record.config.labels.get(TASK_LABEL, record.id)
 
 
 def _validate(job: pb.VolumeJob) -> None:

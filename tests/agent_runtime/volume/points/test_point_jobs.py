@@ -71,3 +71,14 @@ async def test_a_conversion_is_copied_after_the_old_container_and_before_the_new
 
     with pytest.raises(FailedPrecondition, match="another container"):
         await take(host, pb.JobVolume(name="db", copy_id="late"), former_task_ids=["old"])
+
+
+async def test_no_conversion_is_copied_if_the_old_container_restarts_and_writes_on(host: RuntimeHost) -> None:
+    await create(host, "sidecar", "echo row >> /queue/file", "queue")
+    await host.live("sidecar")
+
+    guard = asyncio.create_task(take(host, pb.JobVolume(name="queue", copy_id="early"), former_task_ids=["sidecar"]))
+    assert not (await asyncio.wait([guard], timeout=1))[0], "it must wait for the next container"
+    await host.live("sidecar")
+    with pytest.raises(FailedPrecondition, match="old version was still running"):
+        await guard
