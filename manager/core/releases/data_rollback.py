@@ -6,7 +6,7 @@ Its stage waits until manager/features/restore_points has stopped the services a
 from msgspec.structs import replace
 
 from pyswarm.common.specs.storage.image_mounts import without_seeds
-from pyswarm.manager.core.releases.history import releases_of, require_release, require_stack
+from pyswarm.manager.core.releases.history import releases_of, require_release, require_stack, status_of
 from pyswarm.manager.core.releases.restore_points import is_shared, one_time_steps
 from pyswarm.manager.core.releases.rollback import draft_rollback
 from pyswarm.manager.core.releases.submission import Draft, check_stores_releases
@@ -15,7 +15,7 @@ from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.volumes.copies import find_point
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, NotFound, OutOfSequence
-from pyswarm.proto.model.releases import DataStep, DataWork, RestorePoint, Stack
+from pyswarm.proto.model.releases import DataStep, DataWork, Phase, RestorePoint, Stack
 
 
 def draft_data_rollback(context: Context, name: str, number: int = 0, *, point_id: str = "") -> Draft:
@@ -50,6 +50,7 @@ def _point_of(snapshot: Snapshot, stack: Stack, number: int) -> RestorePoint:
     points = [status.point for status in later if status.point and status.stage]
     if not number:
         points = [point for point in points if stack.status_of(point.release)][-1:]
+        points = [_before_superseded(stack, point) for point in points]
     elif own := [point for point in points if point.release == number]:
         points = own[-1:]
     elif require_release(snapshot, stack.id, number) and later and later[0].number != number + 1:
@@ -62,6 +63,15 @@ def _point_of(snapshot: Snapshot, stack: Stack, number: int) -> RestorePoint:
             f"`pyswarm stack rollback {stack.id}` returns without the data.",
         )
     return points[0]
+
+
+def _before_superseded(stack: Stack, point: RestorePoint) -> RestorePoint:
+    """A release that was superseded may have stopped halfway, so it is taken back with its successor, as in an undo."""
+    status = status_of(stack, point.release)
+    earlier = status.point if status.phase == Phase.SUPERSEDED else None
+    if earlier is None or not earlier.covered or stack.status_of(earlier.release) is None:
+        return point
+    return _before_superseded(stack, earlier)
 
 
 def _check_restorable(snapshot: Snapshot, stack: str, point: RestorePoint) -> None:

@@ -24,11 +24,21 @@ from pyswarm.manager.core.tasks.task_data import name_in_slot
 from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume, has_hung_disk, is_healthy
 from pyswarm.manager.core.volumes.cluster_users import is_created, slot_numbers
 from pyswarm.manager.core.volumes.locations import locations_of_service, locations_of_volume, node_of
+from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.conditions import DISK_FULL, DISK_LOW, INODES_EXHAUSTED
 from pyswarm.proto.model.data_locations import StorageKind, UseState
 from pyswarm.proto.model.objects import DOCKER_RUNTIME, Service
-from pyswarm.proto.model.releases import DataStep, DataWork, PointVolume, Release, RestorePoint, Rollout, Stack
+from pyswarm.proto.model.releases import (
+    DataStep,
+    DataWork,
+    PointVolume,
+    Release,
+    RestorePoint,
+    Rollout,
+    Stack,
+    release_id,
+)
 from pyswarm.proto.model.spec import Mount, ServiceSpec, container_images_of, mounts_of
 
 VOLUMES_MAX: Final = 64
@@ -42,6 +52,8 @@ WAIT_BYTES_PER_SECOND: Final = 100 << 20
 def plan_point(snapshot: Snapshot, release: Release, rollout: Rollout) -> RestorePoint | None:
     """Return the point that a release is to take, without an id. A rollback takes none, because it is urgent."""
     stack = snapshot.stack(release.stack) or Stack(release.stack)
+    if not can_store(snapshot, "Release"):
+        return None  # until all managers are upgraded, `stack deploy` makes no release
     if rollout.is_rollback or not _may_change_data(snapshot, stack, release, rollout):
         return None
     volumes = [_with_omission(snapshot, release, volume) for volume in _stack_data(snapshot, release)]
@@ -49,7 +61,7 @@ def plan_point(snapshot: Snapshot, release: Release, rollout: Rollout) -> Restor
         volumes.sort(key=lambda volume: bool(volume.omission))
         rest = PointVolume(f"{len(volumes) - VOLUMES_MAX} more", omission=f"a point has at most {VOLUMES_MAX} volumes")
         volumes[VOLUMES_MAX:] = [rest]
-    return RestorePoint(release=_running_release(stack), volumes=tuple(volumes)) if volumes else None
+    return RestorePoint(release=running_release(stack), volumes=tuple(volumes)) if volumes else None
 
 
 def predict_point(snapshot: Snapshot, release: Release, rollout: Rollout) -> RestorePoint | None:
@@ -141,31 +153,35 @@ def one_time_steps(specs: Collection[ServiceSpec]) -> frozenset[str]:
     return awaited_steps(list(specs)) | {spec.name for spec in specs if spec.mode.is_job and spec.schedule is None}
 
 
+def running_release(stack: Stack) -> int:
+    """The current release may be one that has yet to apply its first stage."""
+    status = stack.status_of(stack.current)
+    return stack.baseline.number if status is not None and not status.stage and stack.baseline else stack.current
+
+
 def _may_change_data(snapshot: Snapshot, stack: Stack, release: Release, rollout: Rollout) -> bool:
     if any(new_images(snapshot, release, rollout)):
         return True
 
-    current = next(
-        (each for each in snapshot.found_by(Release, "stack", stack.id) if each.number == stack.current), None
-    )
-    ran = {s.name: without_seeds(s.task_template) for s in (current.services if current else ())}
+    running = snapshot.find(Release, release_id(stack.id, running_release(stack)))
+    recorded = {spec.name: spec for spec in (running.services if running else ())}
     steps = one_time_steps(release.services)
-    return any(
-        snapshot.service_by_name(spec.name) is None or ran.get(spec.name) != without_seeds(spec.task_template)
-        for spec in _applied_specs(release, rollout)
-        if spec.name in steps
-    )
+    applied_steps = (spec for spec in _applied_specs(release, rollout) if spec.name in steps)
+    return any(_is_changed_step(snapshot, spec, recorded.get(spec.name)) for spec in applied_steps)
+
+
+def _is_changed_step(snapshot: Snapshot, spec: ServiceSpec, recorded: ServiceSpec | None) -> bool:
+    """A release also records steps that it has not run, as a rollback does. The service has the image that ran."""
+    service = snapshot.service_by_name(spec.name)
+    if service is None or recorded is None:
+        return True
+    has_other_image = container_images_of(service.spec.task_template) != container_images_of(spec.task_template)
+    return has_other_image or without_seeds(recorded.task_template) != without_seeds(spec.task_template)
 
 
 def _applied_specs(release: Release, rollout: Rollout) -> list[ServiceSpec]:
     names = set(rollout.services).difference(rollout.kept)
     return [spec for spec in release.services if spec.name in names]
-
-
-def _running_release(stack: Stack) -> int:
-    """The current release may be one that has yet to apply its first stage."""
-    status = stack.status_of(stack.current)
-    return stack.baseline.number if status is not None and not status.stage and stack.baseline else stack.current
 
 
 def _stack_data(snapshot: Snapshot, release: Release) -> list[PointVolume]:

@@ -35,7 +35,7 @@ from pyswarm.manager.core.releases.folders import (
 )
 from pyswarm.manager.core.releases.hand_changes import overwritten_changes
 from pyswarm.manager.core.releases.history import status_of, with_replaced_payloads, with_status
-from pyswarm.manager.core.releases.restore_points import plan_point, with_point
+from pyswarm.manager.core.releases.restore_points import plan_point, running_release, with_point
 from pyswarm.manager.core.releases.stages import stages_of
 from pyswarm.manager.store.changes import Change, NewId, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
@@ -132,7 +132,7 @@ def begin(context: Context, stack: Stack, release: Release, changes: Sequence[St
     point = plan_point(context.snapshot, release, rollout)
     if rollout.data.restored is not None:  # if it fails, no older service may return without its data
         baseline, rollout = (
-            Baseline(number=stack.current),
+            Baseline(number=running_release(stack)),
             replace(rollout, data=replace(rollout.data, since=context.now)),
         )
     if stack.rollout is not None:

@@ -11,7 +11,8 @@ from pyswarm.manager.core.volumes.copies import find_point
 from pyswarm.manager.core.volumes.records import record_for
 from pyswarm.manager.features.volumes.cluster.builders import replacing_operation
 from pyswarm.manager.features.volumes.operations import new_operation, start_changes
-from pyswarm.manager.store.changes import Change, NewId
+from pyswarm.manager.features.volumes.preemption import end_default_backups, with_plan
+from pyswarm.manager.store.changes import Change, NewId, Plan
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.releases import PointVolume
 from pyswarm.proto.model.volumes import CopyState, ManagedVolume, OperationKind, PointMark, VolumeOperation
@@ -80,6 +81,14 @@ def restore_operations(
         )
         started.append(Started(operation, records))
     return started
+
+
+def end_backups_of(snapshot: Snapshot, volumes: Iterable[PointVolume], *, now: float) -> Plan:
+    """End the default backups of these volumes, which may take hours. They start again once the volumes are idle."""
+    plan = Plan()
+    for volume in volumes:
+        plan += end_default_backups(with_plan(snapshot, plan), volume.name, volume.node_id, now=now)
+    return plan
 
 
 def _newest_point_id(record: ManagedVolume) -> str:

@@ -17,10 +17,11 @@ from pyswarm.manager.core.releases.history import with_status, write_stack
 from pyswarm.manager.core.releases.restore_points import one_time_steps
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.volumes.copies import find_point
-from pyswarm.manager.features.restore_points.operations import restore_operations
+from pyswarm.manager.features.restore_points.operations import end_backups_of, restore_operations
 from pyswarm.manager.features.volumes import lookup
 from pyswarm.manager.features.volumes.operations import operation_on
 from pyswarm.manager.features.volumes.phases import enter
+from pyswarm.manager.features.volumes.preemption import with_plan
 from pyswarm.manager.store.changes import Change, NewId, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
@@ -41,7 +42,9 @@ def advance_rollback(snapshot: Snapshot, *, name: str, now: float, new_id: NewId
     if rollout.aborted_by:
         return Plan()
     if not rollout.data.operation_ids:
-        return _start(snapshot, stack, rollout, now=now, new_id=new_id)
+        ending = end_backups_of(snapshot, rollout.data.restored.covered, now=now)
+        plan = _start(with_plan(snapshot, ending), stack, rollout, now=now, new_id=new_id)
+        return plan + ending if plan.changes else plan
 
     operations = list(filter(None, (snapshot.find(VolumeOperation, id) for id in rollout.data.operation_ids)))
     failures = [
@@ -65,7 +68,12 @@ def advance_rollback(snapshot: Snapshot, *, name: str, now: float, new_id: NewId
         return _fail(snapshot, stack, rollout, failures[0], now=now, is_untouched=is_untouched)
     if any(_still_runs(snapshot, service) for service in _stopped_services(snapshot, rollout)):
         return Plan()
-    return _write(snapshot, _with_data(stack, rollout, step=DataStep.NONE.value), "has restored the volumes")
+
+    # The rollback's stage starts only the services of its release, and not those that were created by hand.
+    written = {*rollout.services, *rollout.removed}
+    others = [service for service in _stopped_services(snapshot, rollout) if service.spec.name not in written]
+    stack = _with_data(stack, rollout, step=DataStep.NONE.value)
+    return _write(snapshot, stack, "has restored the volumes", [Update(started(service)) for service in others])
 
 
 def refuse_newer_version(snapshot: Snapshot, service: Service, spec: ServiceSpec) -> ServiceSpec:

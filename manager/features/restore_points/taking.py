@@ -12,8 +12,9 @@ from pyswarm.manager.core.releases.history import status_of, with_status, write_
 from pyswarm.manager.core.releases.restore_points import end_point, node_omission
 from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
 from pyswarm.manager.features.restore_points.conversions import guard_conversions
-from pyswarm.manager.features.restore_points.operations import POINT_SECONDS, point_operations
+from pyswarm.manager.features.restore_points.operations import POINT_SECONDS, end_backups_of, point_operations
 from pyswarm.manager.features.volumes.operations import operation_on
+from pyswarm.manager.features.volumes.preemption import with_plan
 from pyswarm.manager.store.changes import Change, NewId, Plan
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.releases import DataStep, PointVolume, RestorePoint, Rollout, Stack
@@ -30,7 +31,9 @@ def advance_point(snapshot: Snapshot, *, name: str, now: float, new_id: NewId) -
     point = status_of(stack, rollout.number).point
     assert point is not None
     if not rollout.data.operation_ids and point.covered:
-        return _start(snapshot, stack, rollout, point, now=now, new_id=new_id)
+        ending = end_backups_of(snapshot, point.covered, now=now)
+        plan = _start(with_plan(snapshot, ending), stack, rollout, point, now=now, new_id=new_id)
+        return plan + ending if plan.changes else plan
 
     operations = list(filter(None, (snapshot.find(VolumeOperation, id) for id in rollout.data.operation_ids)))
     point = replace(
@@ -41,7 +44,9 @@ def advance_point(snapshot: Snapshot, *, name: str, now: float, new_id: NewId) -
     stack = with_status(stack, rollout.number, point=point)
     guards: Sequence[Change] = ()
     if all(volume.copy_id for volume in point.covered):
-        guards = guard_conversions(snapshot, stack, rollout, point, now=now, new_id=new_id)
+        ending = end_backups_of(snapshot, point.covered, now=now)
+        guards = guard_conversions(with_plan(snapshot, ending), stack, rollout, point, now=now, new_id=new_id)
+        guards = (*guards, *ending.changes) if guards else ()
         stack = end_point(stack, now=now)
     return Plan((*guards, *write_stack(snapshot, stack)), why=f"nodes have answered for a restore point of {name}")
 

@@ -44,6 +44,8 @@ class PointWorld(ReleaseWorld):
         """Those of them that accept a connection between two polls of their listeners."""
         self.before_work: Callable[[], None] = lambda: None
         """Called before each step of the nodes and the leader."""
+        self.before_decisions: Callable[[], None] = lambda: None
+        """Called after the nodes' results are recorded, where another loop of the leader may come first."""
         self._last_writers: dict[str, str] = {}
         self._results: dict[str, VolumeJobResult] = {}
         for node in list(self.snapshot.nodes()):
@@ -83,6 +85,7 @@ class PointWorld(ReleaseWorld):
 
         for operation in unfinished_operations(self.snapshot):
             self.apply(advance(self.snapshot, operation.id, leading_since=0.0, now=now).changes)
+        self.before_decisions()
         for decision in list(due_decisions(self.snapshot, self.new_id)):
             self.apply(decision.decide(self.snapshot, now=now).changes)
         self.apply(expire_points(self.snapshot, now=now).changes)

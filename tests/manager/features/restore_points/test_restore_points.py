@@ -9,16 +9,21 @@ from pyswarm.common.rules.node_support.agent_features import VOLUME_JOBS
 from pyswarm.common.rules.releases import data_advice
 from pyswarm.common.specs.storage.restore_points import POINT_LABEL
 from pyswarm.manager.core.releases.operator_requests import abort_release
+from pyswarm.manager.core.releases.restore_points import predict_point
+from pyswarm.manager.core.volumes.records import record_for
 from pyswarm.manager.features.restore_points.new_volumes import start_copies
 from pyswarm.manager.features.volumes.local.stack_volumes import forget_volume, remaining_data
+from pyswarm.manager.features.volumes.operations import new_operation, operation_on, start_changes
 from pyswarm.manager.features.volumes.sets import nodes_with_volume
 from pyswarm.manager.features.volumes.transitions import unfinished_operations
-from pyswarm.manager.store.changes import Update
+from pyswarm.manager.store.changes import Create, Update
+from pyswarm.manager.store.formats import PREVIOUS_FORMAT
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition
 from pyswarm.proto.model.conditions import DISK_LOW, NodeCondition
+from pyswarm.proto.model.releases import Release, Rollout
 from pyswarm.proto.model.spec import Mount
 from pyswarm.proto.model.states import FailureAction, MountType
-from pyswarm.proto.model.volumes import ManagedVolume
+from pyswarm.proto.model.volumes import BackupPolicy, BackupTarget, ManagedVolume, OperationKind
 from pyswarm.proto.v1.volume_jobs_pb2 import VolumeJob
 
 pytestmark = pytest.mark.long
@@ -67,6 +72,79 @@ def test_only_a_new_image_on_data_or_a_changed_step_takes_a_point(world, version
     world.lead_for(3)
     assert (status.phase, status.point is not None) == ("succeeded", has_point)
     assert list(world.copies.values()) == [("db:1", "row")] * has_point
+
+
+@pytest.mark.parametrize("has_failed_rollback", [False, True])
+def test_a_migration_gets_a_point_although_a_release_that_never_began_had_it_too(world, has_failed_rollback):
+    migrate(world)
+    db, step, web = shop(db=1, migrate=2, web=2)
+    step = with_container(step, env=("DROP=1",))
+    world.submit([db, step, web])
+    if has_failed_rollback:
+        world.failing.add(VolumeJob.FETCH)
+        roll_back(world)
+    point = world.up([db, step, with_container(web, image="web:3")]).point
+    assert point is not None
+    assert (point.release, len(point.covered)) == (2, 1)
+
+
+def test_an_older_migration_that_runs_again_after_a_rollback_gets_a_point(world):
+    migrate(world)
+    world.roll_back()
+    assert world.up(shop(db=1, migrate=1, web=1)).point is not None
+
+
+def test_a_plan_promises_no_point_while_an_older_manager_remains(world):
+    specs = tuple(shop(db=2, migrate=1, web=1))
+    deploy = Release("", stack="shop", services=specs), Rollout(services=tuple(spec.name for spec in specs))
+    assert predict_point(world.snapshot, *deploy) is not None
+    world.apply([Update(replace(world.snapshot.cluster, format=PREVIOUS_FORMAT))])
+    assert predict_point(world.snapshot, *deploy) is None
+
+
+def start_default_backup(world):
+    """It never ends, and begins again whenever the volume is idle."""
+    world.hung.add(VolumeJob.BACKUP)
+    world.apply([Create(BackupTarget("offsite"))])
+
+    def start_when_idle():
+        if operation_on(world.snapshot, DATA, home(world)) is None:
+            policy = BackupPolicy(target="offsite", is_default=True)
+            record = replace(record_for(world.snapshot, DATA, home(world)), policy=policy)
+            backup = new_operation(OperationKind.BACKUP, world.new_id(), [record], now=world.clock.now())
+            world.apply(start_changes(world.snapshot, replace(backup, target="offsite"), [record]))
+
+    world.before_decisions = start_when_idle
+    world.lead_for(2)
+    assert [operation.kind for operation in unfinished_operations(world.snapshot)] == [OperationKind.BACKUP]
+
+
+def test_a_default_backup_gives_way_to_a_point_and_to_a_rollback(world):
+    start_default_backup(world)
+    assert migrate(world).point.covered
+    assert (roll_back(world).phase, world.data[DATA]) == ("succeeded", ("db:1", "row", "db:1"))
+
+
+def test_a_default_backup_gives_way_to_the_undo_of_a_conversion(world):
+    start_default_backup(world)
+    world.up(shop(db="bad", migrate=1, web=1))
+    assert world.data[DATA] == ("db:1", "row", "db:1")
+
+
+def test_a_service_that_was_created_by_hand_runs_again_after_a_rollback_with_data(world):
+    world.create(*project(admin=1))
+    migrate(world)
+    roll_back(world)
+    assert running_images(world) == ["admin:1", "db:1", "web:1"]
+
+
+def test_a_rollback_with_data_goes_back_past_a_superseded_release(world):
+    world.workers, world.crash_after["db:2"] = {"db:2"}, 45
+    world.submit(shop(db=2, migrate=1, web=1))
+    world.lead_for(15)
+    assert world.up(shop(db="bad", migrate=1, web=1)).phase == "failed"
+    assert roll_back(world).action == "rollback to 1 with data"
+    assert (world.data[DATA], running_images(world)) == (("db:1", "row", "db:1"), ["db:1", "web:1"])
 
 
 def test_a_rollback_with_data_sets_the_later_writes_aside(world):
