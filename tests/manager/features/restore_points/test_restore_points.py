@@ -288,6 +288,28 @@ def test_nothing_interrupts_a_rollback_while_its_services_are_stopped(world):
     assert running_images(world) == ["db:1", "web:1"]
 
 
+def test_services_stay_stopped_if_only_one_of_two_nodes_restores_until_the_rollback_is_repeated():
+    def with_uploads(version):
+        *others, web = shop(db=1, migrate=version, web=version)
+        return [*others, with_container(web, mounts=(Mount(MountType.VOLUME, "shop_uploads", "/uploads"),))]
+
+    world = PointWorld()
+    world.up(with_uploads(1))
+    world.up(with_uploads(2))
+    (node_id,) = nodes_with_volume(world.snapshot, "shop_uploads")
+    assert node_id != home(world)
+
+    world.before_work = lambda: world.stack.is_switching_data and node_id not in world.dead and world.kill(node_id)
+    assert "only some volumes were restored" in roll_back(world).failure.remedy
+    world.before_work = lambda: None
+    world.boot(node_id)
+    world.lead_for(10)
+    assert running_images(world) == []
+
+    assert (roll_back(world).phase, running_images(world)) == ("succeeded", ["db:1", "web:1"])
+    assert world.data["shop_uploads"] == ("web:1", "web:1")
+
+
 def test_points_are_limited_in_number_and_give_way_to_a_filling_disk(world):
     for version in range(2, 8):
         migrate(world, version)
