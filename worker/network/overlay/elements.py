@@ -35,9 +35,7 @@ BATCH_SIZE = 500
 _SUBNET_SETS = (SAME_SUBNET, PLAIN, ENCRYPTED)
 _BLOCK_HEADER = re.compile(r"^\t(?:set|map|chain|flowtable) (\S+) \{", re.MULTILINE)
 _ELEMENTS = re.compile(r"\t\telements = \{([^}]*)\}\n")
-_HANDSHAKES = re.compile(
-    rf"^(\tset (?:{handshakes.ASKED}|{handshakes.ANSWERED}) \{{\n).*?^\t\}}", re.MULTILINE | re.DOTALL
-)
+_HANDSHAKES = re.compile(r"^(\tset (?:asked|answered) \{\n)[^}]*(?:\}\n)?\t\}", re.MULTILINE)
 """The sets that the kernel fills. Newer versions of nft also list how many elements they have."""
 
 
