@@ -57,7 +57,8 @@ def with_hand_changes(snapshot: Snapshot, plan: Plan, *, user: str, now: float) 
             stacks[stack.id] = with_status(stack, newest.number, changed_by_hand=entries)
 
     for change in plan.changes:
-        if isinstance(change, Update) and isinstance(service := change.object, Service):
+        if isinstance(change, Update) and isinstance(change.object, Service):
+            service = change.object
             stack = stacks.get(service.stack) or snapshot.stack(service.stack)
             if stack is not None and (with_rollback := _with_noted_rollback(snapshot, stack, service.id)) != stack:
                 stacks[stack.id] = with_rollback
