@@ -69,7 +69,7 @@ def advance_rollback(snapshot: Snapshot, *, name: str, now: float, new_id: NewId
     if any(_still_runs(snapshot, service) for service in _stopped_services(snapshot, rollout)):
         return Plan()
 
-    # The rollback's stage starts only the services of its release, and not those that were created by hand.
+    # The rollback's stage starts only the services of its release, and neither steps nor those created by hand.
     written = {*rollout.services, *rollout.removed}
     others = [service for service in _stopped_services(snapshot, rollout) if service.spec.name not in written]
     stack = _with_data(stack, rollout, step=DataStep.NONE.value)
@@ -115,7 +115,8 @@ def _switch(
     """Services without volumes stop too: they may cache the data, or migrate it again when they reconnect."""
     services = [s for s in snapshot.services_of_stack(stack.id) if s.spec.task_template.one_off is None]
     steps = one_time_steps([service.spec for service in services]).union(rollout.steps)
-    running = [service for service in services if service.spec.name not in steps and not service.is_stopped]
+    ended = {s.spec.name for s in services if s.spec.name in steps and not _is_at_work(snapshot, s)}
+    running = [service for service in services if service.spec.name not in ended and not service.is_stopped]
 
     changes: list[Change] = [Update(replace(service, is_stopped=True)) for service in running]
     changes += (change for op in operations for change in enter(op, OperationPhase.STOPPING, now=now).changes)
@@ -174,6 +175,11 @@ def _notes(operations: Sequence[VolumeOperation]) -> tuple[str, ...]:
 
 def _stopped_services(snapshot: Snapshot, rollout: Rollout) -> list[Service]:
     return list(filter(None, map(snapshot.service_by_name, rollout.data.stopped)))
+
+
+def _is_at_work(snapshot: Snapshot, step: Service) -> bool:
+    """A job has no live task while it waits to retry."""
+    return step.job_status.is_active or any(task.is_live for task in snapshot.tasks_of_service(step.id))
 
 
 def _still_runs(snapshot: Snapshot, service: Service) -> bool:

@@ -5,7 +5,7 @@ from lib.worlds.point_world import PointWorld
 from lib.worlds.release_world import project, with_container
 from msgspec.structs import replace
 
-from pyswarm.common.rules.node_support.agent_features import VOLUME_JOBS
+from pyswarm.common.rules.node_support.agent_features import RESTORE_POINTS, TASK_FEATURES, VOLUME_JOBS
 from pyswarm.common.rules.releases import data_advice
 from pyswarm.common.specs.storage.restore_points import POINT_LABEL
 from pyswarm.manager.core.releases.operator_requests import abort_release
@@ -21,19 +21,20 @@ from pyswarm.manager.store.formats import PREVIOUS_FORMAT
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition
 from pyswarm.proto.model.conditions import DISK_LOW, NodeCondition
 from pyswarm.proto.model.releases import Release, Rollout
-from pyswarm.proto.model.spec import Mount
-from pyswarm.proto.model.states import FailureAction, MountType
+from pyswarm.proto.model.spec import Mount, RestartPolicy
+from pyswarm.proto.model.states import FailureAction, MountType, RestartCondition
 from pyswarm.proto.model.volumes import BackupPolicy, BackupTarget, ManagedVolume, OperationKind
 from pyswarm.proto.v1.volume_jobs_pb2 import VolumeJob
 
 pytestmark = pytest.mark.long
 
 DATA = "shop_data"
+MOUNTS = (Mount(MountType.VOLUME, DATA, "/data"),)
 
 
 def shop(*, labels=None, action=FailureAction.ROLLBACK, **versions):
     database, *others = project(**versions)
-    database = with_container(database, mounts=(Mount(MountType.VOLUME, DATA, "/data"),))
+    database = with_container(database, mounts=MOUNTS)
     update_config = replace(database.update_config, failure_action=action)
     return [replace(database, labels={**database.labels, **(labels or {})}, update_config=update_config), *others]
 
@@ -136,6 +137,21 @@ def test_a_service_that_was_created_by_hand_runs_again_after_a_rollback_with_dat
     migrate(world)
     roll_back(world)
     assert running_images(world) == ["admin:1", "db:1", "web:1"]
+
+
+def test_a_job_that_is_still_retrying_does_not_run_on_the_restored_data(world):
+    world.describe(home(world), features=(*TASK_FEATURES, VOLUME_JOBS, RESTORE_POINTS))
+    (job,) = project(migrate="bad")
+    template = replace(job.task_template, restart_policy=RestartPolicy(RestartCondition.ON_FAILURE))
+    job = with_container(replace(job, name="shop_fix", task_template=template), mounts=MOUNTS)
+    assert world.up([*shop(db=1, migrate=1, web=1), job], policy="", timeout_seconds=9.0).point.covered
+    assert "migrate:bad" in world.data[DATA]
+
+    world.submit_data_rollback()
+    for _ in range(60):  # the rollback's stage is late, as it is while another node restores
+        world.run_for(1)
+    world.finish()
+    assert world.data[DATA] == ("db:1", "row", "db:1")
 
 
 def test_a_rollback_with_data_goes_back_past_a_superseded_release(world):
