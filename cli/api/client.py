@@ -25,7 +25,6 @@ from pyswarm.cli.api.stacks import StackClient
 from pyswarm.cli.client import control, event_following
 from pyswarm.cli.client.nodes.requirements import unmet_needs
 from pyswarm.cli.client.relay import RelayClient
-from pyswarm.cli.flags.service_spec import new_spec
 from pyswarm.cli.library.logs import LogBatch, LogGap, LogLine, LogQuery, incomplete_error, read_logs
 from pyswarm.cli.library.progress import NO_PROGRESS
 from pyswarm.cli.library.projects.building.builds import ImageBuild
@@ -33,6 +32,7 @@ from pyswarm.cli.library.projects.images import build_images, find_images
 from pyswarm.cli.library.projects.summary import Summary
 from pyswarm.cli.library.services.changes import plan_rollback, plan_scale
 from pyswarm.cli.library.services.image_pinning import pin_images
+from pyswarm.cli.library.services.job_spec import job_spec
 from pyswarm.cli.library.up.down import DownResult, Removal
 from pyswarm.cli.library.up.plan import UpOptions
 from pyswarm.cli.library.up.result import UpResult
@@ -49,9 +49,7 @@ from pyswarm.common.rules.convergence.model import Goal
 from pyswarm.common.rules.tasks.log_deduplication import split_into_lines
 from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, OutcomeUnknown, SwarmError, Unavailable
-from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.model.spec import ServiceSpec
-from pyswarm.proto.model.states import RestartCondition
 from pyswarm.proto.v1.control_pb2 import ClusterEvent
 from pyswarm.proto.v1.logs_pb2 import LogMessage
 from pyswarm.proto.v1.runtime_pb2 import ExecConfig
@@ -370,17 +368,10 @@ class Client(StackClient, BackupClient, OnCallClient, ResourceClient):
         env = string_mapping(env, 'env={"PORT": "80"}')
         require_strings(networks, 'networks=["shop_default"]')
         require_strings(secrets, 'secrets=["shop_key"]')
-        flags = {
-            "mode": "replicated-job",
-            "restart_condition": RestartCondition.NONE,
-            "entrypoint": entrypoint,
-            "env": [f"{key}={value}" for key, value in env.items()],
-            "network": networks,
-            "secret": secrets,
-            "label": [f"{STACK_LABEL}={stack}"] if stack else [],
-        }
         name = (f"{stack}_job-" if stack else "job-") + SYSTEM_ENTROPY.new_id()[:6]
-        spec = new_spec(name=name, image=image, args=args, flags=flags, environment={})
+        spec = job_spec(
+            name, image, args, entrypoint=entrypoint, env=env, networks=networks, secrets=secrets, stack=stack
+        )
         (spec,) = await pin_images(self._settings, self, [spec], when=ALWAYS, logins={})
         notices.warn_each(await unmet_needs(self, [spec]))
         job_id = await self._create_job(spec)

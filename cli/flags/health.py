@@ -5,7 +5,8 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from pyswarm.cli.flags.option_table import Flags, Option, given_fields, with_flags
+from pyswarm.cli.flags.merge import Flags
+from pyswarm.cli.flags.option_table import Option, given_fields, with_flags
 from pyswarm.cli.flags.shell_words import words_of
 from pyswarm.cli.flags.types import COUNT, DURATION, TIMEOUT
 from pyswarm.proto.errors import InvalidArgument

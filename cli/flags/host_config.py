@@ -5,8 +5,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from pyswarm.cli.flags.merge import added_by, merged
-from pyswarm.cli.flags.option_table import Flags
+from pyswarm.cli.flags.merge import Flags, added_by, merged
 from pyswarm.common.validation.host_settings import parse_host, parse_sysctls, parse_ulimit
 from pyswarm.proto.model.spec import ContainerSpec
 

@@ -1,9 +1,12 @@
 """Apply `-add` and `-rm` flags to a list in a spec (pure)."""
 
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
-from typing import TypeVar
+from typing import Any, TypeVar
 
 T = TypeVar("T")
+
+Flags = Mapping[str, Any]
+"""Maps each option's `key` to its value, which is None or () if the option was not given."""
 
 
 def merged(

@@ -10,8 +10,7 @@ from ipaddress import ip_network
 from msgspec.structs import replace
 
 from pyswarm.cli.flags.labels import parse_labels
-from pyswarm.cli.flags.merge import added_by, merged
-from pyswarm.cli.flags.option_table import Flags
+from pyswarm.cli.flags.merge import Flags, added_by, merged
 from pyswarm.common.values.object_name import is_short_id
 from pyswarm.common.values.subnets import AnySubnet, parse_address, parse_subnet
 from pyswarm.proto.errors import InvalidArgument

@@ -8,11 +8,9 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.cli.command_classes import Decorator, all_of, option_group
+from pyswarm.cli.flags.merge import Flags
 
 S = TypeVar("S", bound=Struct)
-
-Flags = Mapping[str, Any]
-"""Maps each option's `key` to its value, which is None or () if the option was not given."""
 
 
 class Option(NamedTuple):

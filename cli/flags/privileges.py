@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterator, Sequence
 
 from msgspec.structs import replace
 
-from pyswarm.cli.flags.merge import added_by, merged
-from pyswarm.cli.flags.option_table import Flags, Option, with_flags
+from pyswarm.cli.flags.merge import Flags, added_by, merged
+from pyswarm.cli.flags.option_table import Option, with_flags
 from pyswarm.cli.flags.types import BYTES, COUNT, Parsed
 from pyswarm.common.rules.node_support.windows import parse_isolation
 from pyswarm.common.specs.devices.device_text import merged_limits, parse_devices, parse_gpus

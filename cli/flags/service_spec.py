@@ -8,9 +8,9 @@ from pyswarm.cli.flags import service_options
 from pyswarm.cli.flags.health import with_health
 from pyswarm.cli.flags.host_config import with_host_config
 from pyswarm.cli.flags.labels import parse_labels
-from pyswarm.cli.flags.merge import merged, merged_versions
+from pyswarm.cli.flags.merge import Flags, merged, merged_versions
 from pyswarm.cli.flags.networks import with_networks
-from pyswarm.cli.flags.option_table import Flags, given_fields, with_flags
+from pyswarm.cli.flags.option_table import given_fields, with_flags
 from pyswarm.cli.flags.privileges import with_privileges
 from pyswarm.cli.flags.publish import with_published, with_published_flags
 from pyswarm.cli.flags.removal import resolve_removals

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from pyswarm.cli.flags.env_file import parse_env_file
 from pyswarm.cli.flags.labels import parse_labels
-from pyswarm.cli.flags.option_table import Flags
+from pyswarm.cli.flags.merge import Flags
 from pyswarm.cli.flags.run.networks import network_fields, port_fields
 from pyswarm.cli.flags.run.options import CREATE_OPTIONS, LIMITS, Json, body_fields
 from pyswarm.cli.flags.values import parse_env, parse_mount
