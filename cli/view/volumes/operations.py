@@ -156,7 +156,7 @@ def describe_entry(entry: HistoryEntry, now: float) -> str:
         return f"snapshot {entry.label or entry.id[:SHORT_ID]} (taken {created})"
     if isinstance(entry, VolumeCopy):
         kind = "diverged copy" if entry.is_diverged else "copy"
-        return f"{kind} {entry.id[:SHORT_ID]} (retained {created} on {entry.node_name or entry.node_id})"
+        return f"{kind} {entry.id[:SHORT_ID]} (saved {created} on {entry.node_name or entry.node_id})"
     return f"{'live ' if entry.is_live else ''}backup {entry.id[:SHORT_ID]} (made {created})"
 
 

@@ -49,4 +49,5 @@ def test_a_folder_comes_back_before_the_next_up_and_after_one_on_another_node(de
 
     (discard,) = re.findall(r"To delete it: pyswarm (.*)", restore.stderr)
     developer.ok(*discard.split(), "--yes")
-    assert "only an admin" in developer.fails(*way_back, "--as", f"{developer.name}_dir.other")
+    as_other = ("volume", "restore", f"{developer.name}_dir.uploads", way_back[-1], f"--as={developer.name}_dir.other")
+    assert "only an admin" in developer.fails(*as_other)
