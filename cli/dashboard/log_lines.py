@@ -62,7 +62,8 @@ def _marked(text: str, classes: str, wanted: str) -> list[Segment]:
     if len(lowered) != len(text):  # its positions would not be those of the text
         lowered = text
 
-    segments, start = [], 0
+    segments: list[Segment] = []
+    start = 0
     while len(segments) < 2 * _MARKS_MAX and (at := lowered.find(wanted.lower(), start)) >= 0:
         segments += [(text[start:at], classes), (text[at : at + len(wanted)], "mark")]
         start = at + len(wanted)
