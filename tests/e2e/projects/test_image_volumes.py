@@ -59,6 +59,12 @@ def test_each_replica_keeps_its_data_also_if_the_deploy_is_undone(cluster: Clust
     database.define(deploy={"replicas": 2}, command=["false"])
     assert "run their previous version" in developer.fails("up")
     for index in (1, 2):
+        assert database.run("cat /data/log", index)[:2] == ["start", f"row{index}"]
+
+    # The failed update has not reached the second replica, whose data must also outlast its next task.
+    database.define(deploy={"replicas": 2})
+    developer.ok("up", "--force-recreate")
+    for index in (1, 2):
         assert database.run("cat /data/log", index)[:4] == ["start", f"row{index}", "stop", "start"]
 
 
