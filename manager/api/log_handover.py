@@ -13,6 +13,7 @@ from pyswarm.common.rpc.identity import check_caller
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.tasks.log_search import HANDOVER_SECONDS
 from pyswarm.manager.api.logs import LogBroker
+from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
@@ -20,7 +21,7 @@ from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, SwarmError
 from pyswarm.proto.model.objects import Node
-from pyswarm.proto.model.states import NodeState, Role
+from pyswarm.proto.model.states import Role
 from pyswarm.proto.v1 import logs_pb2 as pb
 from pyswarm.proto.v1.logs_pb2_grpc import NodeLogsStub
 
@@ -67,7 +68,10 @@ class LogHandover:
         request = self._requests.get(node_id, _Request())
         request.has_begun.set()
         try:
-            if await self._import(node, messages):
+            is_complete = await self._import(node, messages)
+            # If its removal was interrupted, the node stays and writes more.
+            is_going = is_lost(node) or node_id in self._requests
+            if is_complete and is_going:
                 await self._writer.update(lambda snapshot: _record_handover(snapshot, node_id))
                 log.info("took over a node's logs", node=node_id)
         finally:
@@ -105,7 +109,7 @@ def _stamp(snapshot: Snapshot, sender: Node, source: pb.LogSource) -> None:
         raise InvalidArgument("a log's description is too long", remedy="Upgrade the node.")
     origin = snapshot.node(source.node_id)
     was_removed = snapshot.cluster is not None and source.node_id in snapshot.cluster.blacklist
-    has_left = origin is not None and origin.status.state is NodeState.DISCONNECTED
+    has_left = origin is not None and origin.has_handed_over_logs
     if not (was_removed or has_left):
         source.node_id, source.node_name = sender.id, node_name(sender)
 
