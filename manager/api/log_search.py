@@ -96,7 +96,7 @@ class Search:
     def first_messages(self) -> list[pb.LogMessage]:
         messages = [pb.LogMessage(plan=pb.SearchPlan(is_tail_total=self._selection is not None))]
         options, oldest = self._request.options, self._now - RETENTION_SECONDS
-        if self._selection is None or options.tail >= 0:
+        if self._selection is None or options.tail == 0:
             return messages
 
         # A minute's margin, so that asking for exactly that long is not answered with this.

@@ -152,10 +152,11 @@ async def test_nodes_that_are_down_or_removed_are_named(worker: RelayWorker):
 
     async with root() as channel:
         await ControlClient(channel).remove_node("w9", force=False)
-    assert await read(root, name="gaps_web") == (
-        ["here"],
-        ["lines may be missing: the logs of node w9 were lost at removal"],
-    )
+    for query in ({}, {"tail": 5000}, {"text": "here", "tail": 10}):
+        assert await read(root, name="gaps_web", **query) == (
+            ["here"],
+            ["lines may be missing: the logs of node w9 were lost at removal"],
+        )
     worker.cluster.write(Update(replace(worker.cluster.snapshot.cluster, lost_logs={})))
 
 
