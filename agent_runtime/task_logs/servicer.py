@@ -9,7 +9,7 @@ from pyswarm.agent_runtime.container.logs.archive import Eviction, LogArchive, o
 from pyswarm.agent_runtime.task_logs.importer import import_logs
 from pyswarm.agent_runtime.task_logs.search import StoredLog, export_logs, search_logs
 from pyswarm.common.clock import Clock
-from pyswarm.common.rules.tasks.log_search import check_search
+from pyswarm.common.rules.tasks.log_search import SEARCH_BEGUN, check_search
 from pyswarm.proto.v1 import logs_pb2 as pb
 
 
@@ -21,6 +21,7 @@ class NodeLogsService:
 
     async def SearchLogs(self, request: pb.SearchLogsRequest, context: Any) -> AsyncIterator[pb.LogMessage]:
         check_search(request.options.text, request.options.context)
+        yield pb.LogMessage(reached=SEARCH_BEGUN)
         logs, evictions = await self._stored_logs()
         logs = [each for each in logs if not each.container_path or not request.selection.only_removed]
         async with aclosing(search_logs(logs, evictions, request)) as messages:

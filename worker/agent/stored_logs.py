@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from math import inf, ulp
+from math import inf
 from pathlib import Path
 from typing import Final
 
@@ -13,7 +13,7 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.log import get_logger
 from pyswarm.common.rpc.client import ManagerPool
 from pyswarm.common.rules.tasks.log_deduplication import with_chunks
-from pyswarm.common.rules.tasks.log_search import FOREIGN_LOG_PREFIX, HANDOVER_SECONDS, LineSelector
+from pyswarm.common.rules.tasks.log_search import FOREIGN_LOG_PREFIX, HANDOVER_SECONDS, SEARCH_BEGUN, LineSelector
 from pyswarm.proto.errors import Reason, SwarmError
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.v1 import logs_pb2 as pb
@@ -99,7 +99,6 @@ async def search_stored_logs(
     requested, selection = subscription.options, subscription.selection
     if not subscription.HasField("selection"):
         return requested
-    await emit(pb.LogMessage(reached=ulp(0.0)))  # the leader gives up on nodes that stay silent
     if stored is None:
         return await _without_archive(subscription, emit)
 
@@ -126,6 +125,7 @@ async def search_stored_logs(
 
 
 async def _without_archive(subscription: pb.LogSubscription, emit: Emit) -> pb.LogOptions | None:
+    await emit(pb.LogMessage(reached=SEARCH_BEGUN))
     if subscription.task_ids:
         await emit(pb.LogMessage(gap=pb.LogGap(kind=pb.LogGap.NO_ARCHIVE)))
     if subscription.selection.release:

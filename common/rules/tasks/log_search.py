@@ -4,6 +4,7 @@ The text is never a pattern, so the work is bounded by the log's size, whatever 
 """
 
 from collections import deque
+from math import ulp
 from typing import Final, NamedTuple
 
 from pyswarm.proto.errors import InvalidArgument
@@ -17,6 +18,9 @@ HANDOVER_SECONDS: Final = 20.0
 
 FOREIGN_LOG_PREFIX: Final = "from-"
 """Begins the name of each directory in a node's archive that another node has handed over."""
+
+SEARCH_BEGUN: Final = ulp(0.0)
+"""The `reached` of a search's first message. The leader goes on without a node whose agent or runtime stays silent."""
 
 TEXT_BYTES_MAX: Final = 256
 CONTEXT_MAX: Final = 100
