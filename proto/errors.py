@@ -153,6 +153,12 @@ class Problem(NamedTuple):
     message: str
     remedy: str = ""
 
+    @classmethod
+    def from_output(cls, text: str) -> Self:
+        """Read what another process has printed, such as a daemon before it exited. The first line is the message."""
+        message, _, remedy = text.partition("\n")
+        return cls(message, remedy)
+
     def __str__(self) -> str:
         return f"{self.message}\n{self.remedy}" if self.remedy else self.message
 

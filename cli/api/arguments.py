@@ -9,7 +9,7 @@ from pyswarm.proto.errors import Option, SwarmError
 
 FilePath = str | os.PathLike[str]
 
-_LIST_ARGUMENTS: Final = {"--profile": "profiles", "--env-file": "env_files", "--allow": "allow"}
+_LIST_ARGUMENTS: Final = {"--profile": "profiles", "--env-file": "env_files", "--allow": "allow", "--skip": "skip"}
 _SWITCHES: Final = ("--force", "--recursive", "--rehearse", "--remove-orphans", "--take-over")
 
 
@@ -26,6 +26,8 @@ def naming_arguments() -> Iterator[None]:
 def _argument(option: Option) -> str:
     if option.flag == "--dry-run":
         return "plan()"
+    if option.flag == "--yes":  # the only question that the managers enforce
+        return "overwrite_hand_changes=True"
     if name := _LIST_ARGUMENTS.get(option.flag):
         return f'{name}=["{option.value}"]' if option.value else name
 

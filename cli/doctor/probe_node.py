@@ -282,8 +282,7 @@ def _daemon_problems(paths: NodePaths, daemons: Sequence[Mapping[str, Any]]) -> 
     unresponsive = []
     for daemon in daemons:
         if daemon.get("says"):
-            message, _, remedy = daemon["says"].partition("\n")
-            reported.append(Problem(message, remedy))
+            reported.append(Problem.from_output(daemon["says"]))
         elif daemon["running"] and not daemon.get("responding", True):
             message = daemon.get("reason") or f"{daemon['name']} does not respond"
             unresponsive.append(Problem(message, f"pyswarmd restarts it. See {paths.logs / daemon['name']}.log."))

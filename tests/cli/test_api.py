@@ -246,6 +246,8 @@ async def test_a_remedy_names_the_methods_argument_and_not_the_flag(client: Clie
     [
         (Option("--remove-orphans"), "remove_orphans=True"),
         (Option("--dry-run"), "plan()"),
+        (Option("--yes"), "overwrite_hand_changes=True"),
+        (Option("--skip", "Kustomization"), 'skip=["Kustomization"]'),
         (Option("--name", "OTHER"), 'name="OTHER"'),
         (Option("--name"), "name"),
         (Option("--env-file", "a b.env"), 'env_files=["a b.env"]'),

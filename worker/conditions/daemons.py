@@ -4,6 +4,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
 
+from pyswarm.proto.errors import Problem
 from pyswarm.proto.model.conditions import (
     DAEMON_DEGRADED,
     DAEMON_UNRESPONSIVE,
@@ -49,7 +50,7 @@ def _daemons(status: Mapping[str, Any] | None) -> list[Mapping[str, Any]]:
 
 def _condition(daemon: str, entry: Mapping[str, Any], logs: Path) -> NodeCondition:
     type = _CONDITION_TYPES.get(daemon, DAEMON_DEGRADED)
-    error, _, remedy = entry.get("says", "").partition("\n")
+    error, remedy = Problem.from_output(entry.get("says", ""))
     message = f"{daemon} cannot start: {error}" if error else entry.get("reason") or f"{daemon} does not respond"
     default_remedy = f"pyswarmd restarts it. If this persists, read {logs / daemon}.log on that node."
     return NodeCondition(type, message, remedy or default_remedy)

@@ -185,8 +185,11 @@ def _refuse_templates(directory: Path, names: Sequence[str], *, skips_kustomizat
     if not skips_kustomization and any(name.lower() in _KUSTOMIZATIONS for name in names):
         raise InvalidStackFile(
             f"{directory} has a kustomization, which may change its manifests",
-            remedy=f"Build it: `kustomize build {directory} | pyswarm stack deploy -c - NAME`. "
-            "`--skip Kustomization` reads the manifests as they are.",
+            remedy=Remedy(
+                f"Build it: `kustomize build {directory} | pyswarm stack deploy -c - NAME`. `",
+                Option("--skip", "Kustomization"),
+                "` reads the manifests as they are.",
+            ),
         )
 
 

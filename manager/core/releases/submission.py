@@ -36,7 +36,7 @@ from pyswarm.manager.core.releases.transitions import Context
 from pyswarm.manager.store.changes import Change, Create, Plan
 from pyswarm.manager.store.formats import NotUpgradedYet, can_store
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.errors import FailedPrecondition, Option, Remedy
 from pyswarm.proto.model.logins import Login
 from pyswarm.proto.model.releases import (
     Phase,
@@ -295,7 +295,11 @@ def _check_keeps_hand_changes(snapshot: Snapshot, draft: Draft) -> None:
     if reverted := reverted_changes(snapshot, draft):
         raise FailedPrecondition(
             describe_overwriting(reverted),
-            remedy="Nothing was deployed. Make the same changes in the Compose file, or add --yes to overwrite them.",
+            remedy=Remedy(
+                "Nothing was deployed. Make the same changes in the Compose file, or add ",
+                Option("--yes"),
+                " to overwrite them.",
+            ),
         )
 
 
