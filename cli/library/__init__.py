@@ -1,6 +1,6 @@
 """Operations that print nothing and import no Click. The commands, the dashboard and Python present them.
 
-    services/, nodes/, stacks/, volumes/    the operations on each kind of object
+    services/, nodes/, stacks/, volumes/    the operations on each kind of object; users.py has those on users
     projects/                               a Compose project's folder → a stack, its images and its volumes
     up/                                     that stack → a plan, questions and a release; and `down`
     waits/                                  wait for work that the cluster carries out by itself

@@ -1,11 +1,9 @@
 """`pyswarm user …`: manage the users who are not root, and their keys."""
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from functools import partial
 from typing import Any
 
 import click
-from msgspec.structs import replace
 
 from pyswarm.cli.client.run import query_with, run_with
 from pyswarm.cli.client.security.users import UsersClient, connect_users
@@ -30,15 +28,13 @@ from pyswarm.cli.contexts.labs import lab_addresses
 from pyswarm.cli.contexts.selection import selected_context
 from pyswarm.cli.flags.types import BYTES, COUNT, CPUS
 from pyswarm.cli.flags.users import USER_ROLE, parse_domains, parse_expiry, parse_list, parse_port_ranges, parse_stacks
-from pyswarm.cli.library.optimistic_update import update_with_retry
+from pyswarm.cli.library.users import changed_user, create_user, update_user
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.cluster import users as view
-from pyswarm.cli.view.cluster.quotas import overlap_warnings, quota_warnings
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.validation.users import validate_user_spec
-from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.errors import InvalidArgument
-from pyswarm.proto.model.users import Quota, User, UserRole, UserSpec
+from pyswarm.proto.model.users import Quota, UserRole, UserSpec
 from pyswarm.proto.v1 import users_pb2 as pb
 
 _EXPIRES_HELP = "When the user expires: a duration (90d, 12h), a date, or `never`"
@@ -107,19 +103,11 @@ def _enrollment_options(command: Command) -> Command:
 def create(
     settings: Settings, /, role: UserRole, expires: str, credentials: bool, quiet: bool, name: str, **flags: Any
 ) -> None:
-    before = UserSpec(name, role, expires_at=parse_expiry(expires, now=SYSTEM_CLOCK.now()))
-    spec = _changed(before, _given_fields(flags))
+    plain = UserSpec(name, role, expires_at=parse_expiry(expires, now=SYSTEM_CLOCK.now()))
+    spec = changed_user(plain, _given_fields(flags))
     validate_user_spec(spec)
 
-    async def create_user(client: UsersClient, key: pb.KeyRequest | None) -> pb.Enrollment:
-        # Nothing may fail after the write, or the invitation would be lost.
-        users = await client.users() if spec.is_scoped else ()
-        enrollment = await client.create(spec, key)
-        usage = from_message(enrollment.usage, Quota)
-        echo_warnings([*overlap_warnings(spec, users), *quota_warnings(before, spec, usage)])
-        return enrollment
-
-    _enroll(settings, create_user, credentials=credentials, quiet=quiet)
+    _enroll(settings, lambda client, key: create_user(client, spec, key), credentials=credentials, quiet=quiet)
 
 
 @user.command(help="Print an invitation for a user to register another key. A new invitation replaces an open one.")
@@ -196,18 +184,7 @@ def update(
     if not changes:
         raise click.UsageError("nothing to update: give at least one option")
 
-    async def change(client: UsersClient) -> None:
-        async def write(current: User) -> User:
-            await client.update(current, _changed(current.spec, changes))
-            return current
-
-        before = await update_with_retry(partial(client.user, name), write)
-        after, usage = await client.user_with_usage(before.id)
-        if "stacks" in changes or after.spec.restricts_stacks:
-            echo_warnings(overlap_warnings(after.spec, await client.users()))
-        echo_warnings(quota_warnings(before.spec, after.spec, usage or Quota()))
-
-    run_with(connect_users(settings), change)
+    run_with(connect_users(settings), lambda client: update_user(client, name, changes))
     click.echo(name)
 
 
@@ -238,13 +215,6 @@ def _given_fields(flags: Mapping[str, Any]) -> dict[str, Any]:
     """Return the fields of `UserSpec` and `Quota` for the flags that were given."""
     given = {name: value for name, value in flags.items() if value not in (None, ())}
     return {name: _SCOPE_PARSERS[name](value) if name in _SCOPE_PARSERS else value for name, value in given.items()}
-
-
-def _changed(spec: UserSpec, changes: Mapping[str, Any]) -> UserSpec:
-    figures = {name: value for name, value in changes.items() if name in Quota.__struct_fields__}
-    quota = replace(spec.quota or Quota(), **figures)
-    others = {name: value for name, value in changes.items() if name not in figures}
-    return replace(spec, quota=None if quota == Quota() else quota, **others)
 
 
 def _enroll(
