@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from pyswarm.cli.api import blocking
 from pyswarm.cli.client.control import ControlClient, ServiceRow
 from pyswarm.cli.commands import confirmation
-from pyswarm.cli.commands.volumes import restore
+from pyswarm.cli.library.volumes import lost as lost_volumes
 from pyswarm.cli.library.waits import volume_operations as volume_operation
 from pyswarm.cli.view.volumes.managed_volumes import RestorePlan, VolumeReport
 from pyswarm.cli.view.volumes.operations import restore_notice, retained_copy_lines
@@ -315,7 +315,7 @@ def test_all_lost_continues_past_a_failure_and_names_volumes_without_a_target(py
 def test_all_lost_runs_several_restores_and_names_the_rest_when_interrupted(
     pyswarm: Any, volumes: ScriptedVolumes, monkeypatch: pytest.MonkeyPatch
 ):
-    monkeypatch.setattr(restore, "PARALLEL_RESTORES", 2)
+    monkeypatch.setattr(lost_volumes, "PARALLEL_RESTORES", 2)
     volumes.volumes = [replace(SHOP_DATA, id=name, name=name, node_id="gone") for name in ("a", "b", "c")]
     volumes.script = [*[Phase.FETCHING] * 50, signal.SIGINT, *[Phase.FETCHING] * 1000]
     assert "Not started: c." in pyswarm.run("volume", "restore", "--all-lost", "--yes").err
@@ -336,7 +336,7 @@ def test_all_lost_names_what_keeps_services_from_starting(pyswarm: Any, monkeypa
 def test_all_lost_does_not_skip_a_node_that_may_still_reconnect(
     pyswarm: Any, volumes: ScriptedVolumes, monkeypatch: pytest.MonkeyPatch
 ):
-    monkeypatch.setattr(restore, "UNKNOWN_NODE_SECONDS_MAX", 0.0)
+    monkeypatch.setattr(lost_volumes, "UNKNOWN_NODE_SECONDS_MAX", 0.0)
     volumes.volumes = [replace(SHOP_DATA, node_id="silent", node_name="w9")]
     error = pyswarm.fails("volume", "restore", "--all-lost", "--yes")
     assert "Waiting, because nodes with volumes have neither reconnected nor been declared down: w9" in error
