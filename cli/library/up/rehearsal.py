@@ -19,6 +19,7 @@ from pyswarm.cli.library.up.result import Rehearsal, RehearsedStep, UpResult
 from pyswarm.cli.library.up.submission import Submitter
 from pyswarm.cli.records import StackDeploy
 from pyswarm.cli.view.services.releases import ReleaseProgress
+from pyswarm.common.concurrency.timeouts import time_limit
 from pyswarm.common.rules.releases import describe_failure
 from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError
 from pyswarm.proto.model.copies import CopyRequest, rehearsal_name
@@ -96,7 +97,7 @@ async def _remove(client: ControlClient, stack: str, progress: UpProgress) -> No
     try:
         with suppress(NotFound):
             await client.remove_stack(stack)
-        async with asyncio.timeout(REMOVAL_SECONDS):
+        async with time_limit(REMOVAL_SECONDS):
             while await get_copy(client, stack) is not None:  # noqa: ASYNC110 - no event tells of it
                 await asyncio.sleep(_POLL_SECONDS)
     except (SwarmError, TimeoutError) as error:

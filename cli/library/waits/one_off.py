@@ -12,6 +12,7 @@ from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.relay import StreamBroken, sending
 from pyswarm.cli.library.projects.running.one_off import JobOptions
 from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.concurrency.timeouts import time_limit
 from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.states import TaskState
@@ -116,7 +117,7 @@ class OneOffRun(ABC):
     async def _explained(self, service_id: str, code: int) -> int:
         """Wait until the managers have recorded the end, and with it the node of any new volume."""
         with suppress(TimeoutError, SwarmError):  # the command has run, so its status must not be replaced
-            async with asyncio.timeout(_END_SECONDS_MAX):
+            async with time_limit(_END_SECONDS_MAX):
                 while not (await self._client.service(service_id)).job_status.ended_at:  # noqa: ASYNC110
                     await asyncio.sleep(_POLL_SECONDS)
             if code in _UNEXPLAINED_CODES and (task := await self._task(service_id)).state is not TaskState.COMPLETE:
