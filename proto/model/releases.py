@@ -131,6 +131,7 @@ class ReleaseStatus(Struct, frozen=True, omit_defaults=True, gc=False):
     completed_services: tuple[str, ...] = ()
     point: RestorePoint | None = None
     data_notes: tuple[str, ...] = ()
+    restored_release: int = 0
 
     @property
     def is_finished(self) -> bool:
@@ -174,6 +175,10 @@ class DataStep(StrEnum):
     POINT = "point"
     FETCH = "fetch"
     """The nodes prepare the data of a restore point, while the services run."""
+    CHECK = "check"
+    """The data is ready. The release checks that its stage would be accepted, while a refusal still changes nothing."""
+    STOP = "stop"
+    """It would, so the services are to stop."""
     SWITCH = "switch"
     """The services are stopped, and the volumes get that data."""
 

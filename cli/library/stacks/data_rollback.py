@@ -35,7 +35,7 @@ class DataRollbackPlan(Plan, frozen=True, kw_only=True):
 
 
 async def plan_data_rollback(client: ControlClient, stack: str, *, to: int = 0, point_id: str = "") -> DataRollbackPlan:
-    """By default, return to the release that ran when the point `point_id`, or else the newest, was taken."""
+    """By default, return to the release that ran when the point `point_id`, or else the managers' choice, was taken."""
     planned = await client.releases.plan_rollback(stack, to=to, with_data=True, point_id=point_id)
     point = from_message(planned.restored_point, RestorePoint)
     volumes = ", ".join(dict.fromkeys(volume.name for volume in point.covered))

@@ -6,7 +6,7 @@ Its stage waits until manager/features/restore_points has stopped the services a
 from msgspec.structs import replace
 
 from pyswarm.common.specs.storage.image_mounts import without_seeds
-from pyswarm.manager.core.releases.history import releases_of, require_release, require_stack, status_of
+from pyswarm.manager.core.releases.history import releases_of, require_release, require_stack
 from pyswarm.manager.core.releases.restore_points import is_shared, one_time_steps
 from pyswarm.manager.core.releases.rollback import draft_rollback
 from pyswarm.manager.core.releases.submission import Draft, check_stores_releases
@@ -15,11 +15,11 @@ from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.volumes.copies import find_point
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, NotFound, OutOfSequence
-from pyswarm.proto.model.releases import DataStep, DataWork, Phase, RestorePoint, Stack
+from pyswarm.proto.model.releases import DataStep, DataWork, ReleaseStatus, RestorePoint, Stack
 
 
 def draft_data_rollback(context: Context, name: str, number: int = 0, *, point_id: str = "") -> Draft:
-    """Return to a release and its data, by default to the point `point_id` or else the newest one."""
+    """Return to a release and its data, by default to the point `point_id` or else `default_point`."""
     snapshot = context.snapshot
     stack = require_stack(snapshot, name)
     check_stores_releases(snapshot, name)
@@ -28,10 +28,22 @@ def draft_data_rollback(context: Context, name: str, number: int = 0, *, point_i
         raise OutOfSequence(f"another command has deployed stack {name} in the meantime")
     _check_restorable(snapshot, name, point)
 
+    is_default = not (number or point_id)
     number = number or point.release
     data = DataWork(DataStep.FETCH.value, restored=point)
     draft = draft_rollback(context, name, number, data=data, forgotten_steps=_later_steps(snapshot, name, number))
-    return replace(draft, action=f"rollback to {number} with data")
+    warnings = [*draft.warnings, *(_skipped_point_warnings(stack, point) if is_default else ())]
+    return replace(draft, action=f"rollback to {number} with data", restored_release=number, warnings=warnings)
+
+
+def default_point(snapshot: Snapshot, stack: Stack) -> RestorePoint | None:
+    """Return the point to which a rollback with data returns, unless it names another."""
+    statuses = _with_points(stack)
+    return _before_failed_attempts(snapshot, stack, statuses[-1]) if statuses else None
+
+
+def _with_points(stack: Stack) -> list[ReleaseStatus]:
+    return [each for each in stack.history if each.stage and each.point and stack.status_of(each.point.release)]
 
 
 def _named_point(stack: Stack, point_id: str) -> RestorePoint:
@@ -49,10 +61,10 @@ def _point_of(snapshot: Snapshot, stack: Stack, number: int) -> RestorePoint:
     later = [status for status in stack.history if status.number > number]
     points = [status.point for status in later if status.point and status.stage]
     if not number:
-        points = [point for point in points if stack.status_of(point.release)][-1:]
-        points = [_before_superseded(stack, point) for point in points]
-    elif own := [point for point in points if point.release == number]:
-        points = own[-1:]
+        points = list(filter(None, [default_point(snapshot, stack)]))
+    elif own := [status for status in later if status.stage and status.point and status.point.release == number]:
+        first = _before_failed_attempts(snapshot, stack, own[-1])
+        points = [first] if first.release == number else [point for point in points if point.release == number]
     elif require_release(snapshot, stack.id, number) and later and later[0].number != number + 1:
         points = []  # a release that the history has dropped may have changed the data
 
@@ -65,13 +77,34 @@ def _point_of(snapshot: Snapshot, stack: Stack, number: int) -> RestorePoint:
     return points[0]
 
 
-def _before_superseded(stack: Stack, point: RestorePoint) -> RestorePoint:
-    """A release that was superseded may have stopped halfway, so it is taken back with its successor, as in an undo."""
-    status = status_of(stack, point.release)
-    earlier = status.point if status.phase == Phase.SUPERSEDED else None
-    if earlier is None or not earlier.covered or stack.status_of(earlier.release) is None:
-        return point
-    return _before_superseded(stack, earlier)
+def _before_failed_attempts(snapshot: Snapshot, stack: Stack, status: ReleaseStatus) -> RestorePoint:
+    """The releases just before this one that never succeeded may have damaged the data that its own point has."""
+    point = status.point
+    assert point is not None
+    for earlier in reversed([each for each in stack.history if each.number < status.number]):
+        if not earlier.stage:
+            continue
+        if earlier.has_worked or earlier.restored_release:
+            break
+        was_restored = bool(earlier.data_notes) and earlier.stage == 1  # a failed conversion, and nothing before it
+        if earlier.point is not None and not was_restored and _is_kept(snapshot, stack, earlier.point):
+            point = earlier.point
+    return point
+
+
+def _is_kept(snapshot: Snapshot, stack: Stack, point: RestorePoint) -> bool:
+    has_copies = all(find_point(snapshot, volume.name, volume.copy_id)[0] for volume in point.covered)
+    return bool(point.covered) and has_copies and stack.status_of(point.release) is not None
+
+
+def _skipped_point_warnings(stack: Stack, point: RestorePoint) -> list[str]:
+    newest = _with_points(stack)[-1].point
+    if newest is None or newest.id == point.id or not newest.covered:
+        return []
+    return [
+        "the newest restore point was taken after a release that did not succeed, and may have damaged the data. "
+        f"To return to it instead, run `pyswarm data restore {newest.id}`"
+    ]
 
 
 def _check_restorable(snapshot: Snapshot, stack: str, point: RestorePoint) -> None:

@@ -79,6 +79,8 @@ def rollback_target(snapshot: Snapshot, stack: Stack) -> int:
         was_applied = 0 < status.stage == status.stage_count
         if status.number >= stack.current or not was_applied or status.phase == Phase.UNDONE:
             continue
+        if _was_taken_back_with_data(stack, status.number):
+            continue
         release = require_release(snapshot, stack.id, status.number)
         has_other_payloads = _has_other_payloads(snapshot, stack, status.number)
         if has_other_payloads or not has_same_content(release, current):
@@ -128,6 +130,11 @@ def write_stack(snapshot: Snapshot, stack: Stack) -> Sequence[Change]:
 
 def releases_of(snapshot: Snapshot, stack: str) -> Iterable[Release]:
     return sorted(snapshot.found_by(Release, "stack", stack), key=lambda release: release.number)
+
+
+def _was_taken_back_with_data(stack: Stack, number: int) -> bool:
+    """Such a release would run on data from before its migrations, or convert it again without a restore point."""
+    return any(status.stage and 0 < status.restored_release < number < status.number for status in stack.history)
 
 
 def _has_other_payloads(snapshot: Snapshot, stack: Stack, number: int) -> bool:

@@ -43,8 +43,10 @@ def draft_rollback(
     stack = require_stack(snapshot, name)
     check_stores_releases(snapshot, name)
     if not (number := number or rollback_target(snapshot, stack)):
+        has_restored = any(status.restored_release and status.stage for status in stack.history)
+        others_text = "undone deploys and those taken back with their data" if has_restored else "undone deploys"
         raise FailedPrecondition(
-            f"stack {name} was deployed only once, apart from undone deploys: there is nothing to roll back to",
+            f"stack {name} was deployed only once, apart from {others_text}: there is nothing to roll back to",
             remedy="To change the stack, correct its file and deploy it again.",
         )
     target = require_release(snapshot, name, number)

@@ -193,12 +193,26 @@ class _Advance:
 
     def _await_data(self) -> Step:
         """A restore point must not hold a deploy up, whatever keeps it from being taken."""
+        if self._rollout.data.step == DataStep.CHECK:
+            return self._check_before_switch()
         if self._rollout.data.step != DataStep.POINT:
             return Step()
         deadline = point_deadline(self._stack, self._rollout)
         if self._context.now < deadline:
             return Step(plan=Plan(recheck_at=deadline))
         return self._write(end_point(self._stack, now=self._context.now), "no longer waits for its restore point")
+
+    def _check_before_switch(self) -> Step:
+        """Once the volumes are restored, only the rollback's stage may start the services, so it is authorized now."""
+        try:
+            _, plan, _ = transitions.apply_stage(self._context, self._stack, self._release)
+            self._authorize(self._snapshot, self._rollout, plan.changes)
+        except SwarmError as error:
+            remedy = f"No volume was changed. {error.remedy}".strip()
+            return self._undo(ReleaseFailure(reason=error.message, remedy=remedy))
+
+        rollout = replace(self._rollout, data=replace(self._rollout.data, step=DataStep.STOP.value))
+        return self._write(replace(self._stack, rollout=rollout), "may restore its data")
 
     def _patience(self) -> Patience:
         """A long watch must not delay a stage that does not need the service. The last stage watches all again."""
@@ -244,9 +258,16 @@ class _Advance:
             return Step(requests=unanswered)
         try:
             stack, plan, changes = transitions.apply_stage(self._context, self._stack, self._release)
-            self._authorize(self._snapshot, self._rollout, plan.changes)
+            if not self._stack.is_switching_data:
+                self._authorize(self._snapshot, self._rollout, plan.changes)
         except SwarmError as error:
             failure = ReleaseFailure(reason=error.message, remedy=error.remedy)
+            if self._stack.is_switching_data:
+                note = (
+                    "The services stay stopped, because their data was restored. Fix the cause, and run "
+                    f"`pyswarm stack rollback --with-data --to {self._status.restored_release} {self._stack.id}`."
+                )
+                return self._fail(failure, note=note)
             return self._undo_unless_pinned(failure) if self._undoes_failures else self._fail(failure)
         if step_name := transitions.interrupted_step(self._snapshot, self._stack, changes):
             return self._await_step(step_name)

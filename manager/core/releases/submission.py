@@ -72,6 +72,7 @@ class Draft(Struct, frozen=True, kw_only=True):
     warnings: Sequence[str] = ()
     copy_changes: Sequence[Change] = ()
     """They make the stack a copy of another one, and are written with the release."""
+    restored_release: int = 0
 
     @property
     def has_changes(self) -> bool:
@@ -312,6 +313,7 @@ def _with_waiting(context: Context, stack: Stack, release: Release, draft: Draft
         submitted_at=context.now,
         commit=draft.rollout.options.commit,
         action=draft.action,
+        restored_release=draft.restored_release,
         replaced_payloads=replaced_ids(draft.payloads),
         size_bytes=len(msgspec.msgpack.encode((release.services, release.networks))),
     )

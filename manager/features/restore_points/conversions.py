@@ -6,7 +6,7 @@
             -> no task has served: the volumes are replaced
             -> otherwise they stay
 
-So it does not matter who brings the old version back: the release's undo, the service's `failure_action`, or a user.
+So it does not matter who brings the old version back: the release's undo, its `failure_action`, or a later release.
 """
 
 from collections.abc import Iterator, Sequence
@@ -67,9 +67,9 @@ def advance_conversion(snapshot: Snapshot, *, operation_id: str, now: float, new
     if operation.kind is OperationKind.RESTORE:
         return _finish_restore(snapshot, operation, now)
 
+    may_return = _is_release_under_way(snapshot, operation) or _is_return_under_way(snapshot, operation)
     if not operation.is_ready:
-        is_needed = _is_release_under_way(snapshot, operation)
-        return Plan() if is_needed else fail(snapshot, operation, "the new version has not started", "", now=now)
+        return Plan() if may_return else fail(snapshot, operation, "the new version has not started", "", now=now)
 
     ended = enter(operation, OperationPhase.SUCCEEDED, now=now)
     if _may_have_new_writes(snapshot, operation):
@@ -77,7 +77,7 @@ def advance_conversion(snapshot: Snapshot, *, operation_id: str, now: float, new
     has_started = bool(_later_tasks(snapshot, operation))
     if has_started and (_has_former_spec(snapshot, operation) or _holds_former_task(snapshot, operation)):
         return ended + Plan(tuple(_start_restore(snapshot, operation, now=now, new_id=new_id)))
-    is_needed = _is_release_under_way(snapshot, operation) and not _holds_former_task(snapshot, operation)
+    is_needed = may_return and not _holds_former_task(snapshot, operation)
     return Plan() if is_needed else ended
 
 
@@ -198,3 +198,13 @@ def _is_release_under_way(snapshot: Snapshot, operation: VolumeOperation) -> boo
     assert operation.point is not None
     stack = snapshot.stack(operation.point.stack)
     return stack is not None and stack.rollout is not None and stack.rollout.number == operation.point.release
+
+
+def _is_return_under_way(snapshot: Snapshot, operation: VolumeOperation) -> bool:
+    """Whether a later release brings the old version back, without its data. It may first wait for its own point."""
+    assert operation.point is not None
+    stack = snapshot.stack(operation.point.stack)
+    if stack is None or (rollout := stack.rollout) is None or rollout.data.restored is not None:
+        return False
+    specs = (s for s in require_release(snapshot, stack.id, rollout.number).services if s.name == operation.label)
+    return any(container_images_of(spec.task_template) == operation.former_images for spec in specs)

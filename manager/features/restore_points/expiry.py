@@ -5,6 +5,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from pyswarm.manager.core.releases.data_rollback import default_point
 from pyswarm.manager.core.releases.restore_points import exceeds_disk_quota, is_short_of_space
 from pyswarm.manager.core.volumes.cluster_state import is_healthy, without_snapshot
 from pyswarm.manager.core.volumes.copies import with_copies
@@ -12,7 +13,7 @@ from pyswarm.manager.core.volumes.data_sources import is_unusable
 from pyswarm.manager.features.volumes.operations import operation_on
 from pyswarm.manager.store.changes import Change, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.volumes import CopyState, ManagedVolume, PointPurpose, VolumeCopy, VolumeSnapshot
+from pyswarm.proto.model.volumes import CopyState, ManagedVolume, PointMark, PointPurpose, VolumeCopy, VolumeSnapshot
 
 POINTS_KEPT: Final = 3
 """The newest of each volume. The first of the last day stays too, so that attempts at a fix do not displace it."""
@@ -44,8 +45,14 @@ def _has_expired(snapshot: Snapshot, volume: ManagedVolume, part: _Part, parts: 
 
     alike = [other for other in parts if other.point and other.point.purpose == mark.purpose]
     first_of_day = next((other for other in alike if now - other.created_at < _DAY_SECONDS), None)
-    is_surplus = part not in alike[-POINTS_KEPT:] and part is not first_of_day
+    is_surplus = part not in alike[-POINTS_KEPT:] and part is not first_of_day and not _is_default(snapshot, mark)
     return now >= mark.expires_at or is_surplus or _needs_space(snapshot, volume, part, mark.stack)
+
+
+def _is_default(snapshot: Snapshot, mark: PointMark) -> bool:
+    stack = snapshot.stack(mark.stack)
+    point = default_point(snapshot, stack) if stack is not None else None
+    return point is not None and point.id == mark.id
 
 
 def _is_awaited(snapshot: Snapshot, name: str, point_id: str) -> bool:

@@ -1,6 +1,7 @@
 """Return a stack's volumes to a restore point, before its rollback applies the earlier services (pure).
 
     FETCH: each node builds a complete copy beside the volume, while the services run
+    CHECK, STOP: core/releases/rollout.py authorizes the stage, for the last time
     SWITCH: all services stop, and each volume changes places with its copy
 
 Until every node is ready, a failure changes nothing. The rollback's stage starts the services again, so neither
@@ -54,10 +55,12 @@ def advance_rollback(snapshot: Snapshot, *, name: str, now: float, new_id: NewId
     if is_forgotten:
         failures.append(ReleaseFailure(reason="the managers no longer know the outcome of a restore"))
 
-    if rollout.data.step == DataStep.FETCH:
+    if rollout.data.step != DataStep.SWITCH:
         if failures:
             return _fail(snapshot, stack, rollout, failures[0], now=now)
-        return _switch(snapshot, stack, rollout, operations, now) if all(op.is_ready for op in operations) else Plan()
+        if rollout.data.step == DataStep.FETCH and all(operation.is_ready for operation in operations):
+            return _write(snapshot, _with_data(stack, rollout, step=DataStep.CHECK.value), "has fetched its data")
+        return _switch(snapshot, stack, rollout, operations, now) if rollout.data.step == DataStep.STOP else Plan()
 
     if not all(operation.is_finished for operation in operations):
         return Plan()

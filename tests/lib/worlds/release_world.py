@@ -13,7 +13,7 @@ from pyswarm.manager.core.operations.stacks import DeployOptions
 from pyswarm.manager.core.releases.checks import Stopwatches
 from pyswarm.manager.core.releases.folders import FolderAnswer, FolderRequest
 from pyswarm.manager.core.releases.hand_changes import with_hand_changes
-from pyswarm.manager.core.releases.rollout import advance
+from pyswarm.manager.core.releases.rollout import Authorize, advance
 from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.model.releases import ReleaseOptions, ReleasePolicy, ReleaseStatus, Stack
 from pyswarm.proto.model.spec import (
@@ -62,6 +62,7 @@ class ReleaseWorld(World):
         self._answers: dict[FolderRequest, FolderAnswer] = {}
         self.folder_answer = FolderAnswer()
         self.folder_requests: list[FolderRequest] = []
+        self.authorize: Authorize = lambda *_: None
 
     @property
     def stack(self) -> Stack:
@@ -129,7 +130,7 @@ class ReleaseWorld(World):
                 now=self.clock.now(),
                 new_id=self.new_id,
                 hooks=FEATURES,
-                authorize=lambda *_: None,
+                authorize=self.authorize,
             )
             self.folder_requests += step.requests
             answers = dict.fromkeys(step.requests, self.folder_answer)

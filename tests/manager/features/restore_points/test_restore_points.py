@@ -18,7 +18,7 @@ from pyswarm.manager.features.volumes.sets import nodes_with_volume
 from pyswarm.manager.features.volumes.transitions import unfinished_operations
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.formats import PREVIOUS_FORMAT
-from pyswarm.proto.errors import AlreadyExists, FailedPrecondition
+from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, PermissionDenied
 from pyswarm.proto.model.conditions import DISK_LOW, NodeCondition
 from pyswarm.proto.model.releases import Release, Rollout
 from pyswarm.proto.model.spec import Mount, RestartPolicy
@@ -188,6 +188,61 @@ def test_the_data_of_a_failed_migration_comes_back_although_its_release_was_undo
     assert (status.phase, "rollback --with-data shop" in data_advice("shop", status)) == ("undone", True)
     assert roll_back(world).phase == "succeeded"
     assert (world.data[DATA], running_images(world)) == (("db:1", "row", "db:1"), ["db:1", "web:1"])
+
+
+@pytest.mark.parametrize(("last_version", "to"), [("bad", 0), ("bad", 1), (2, 0)])
+def test_a_rollback_with_data_goes_back_past_all_failed_attempts(world, last_version, to):
+    migrate(world, "bad", web=2)
+    assert migrate(world, last_version, web=2).point.covered
+    assert (roll_back(world, to).phase, world.data[DATA]) == ("succeeded", ("db:1", "row", "db:1"))
+
+
+def test_retries_do_not_displace_the_point_before_the_first_failed_attempt(world):
+    migrate(world)
+    for _ in range(5):
+        migrate(world, "bad", web=3)
+    roll_back(world)
+    assert world.data[DATA] == ("db:1", "row", "migrated to 2", "db:1")
+
+
+def test_a_failed_conversion_that_was_restored_costs_a_later_rollback_no_writes(world):
+    world.up(shop(db="bad", migrate=1, web=1))
+    world.write(DATA, "later row")
+    migrate(world)
+    roll_back(world)
+    assert "later row" in world.data[DATA]
+
+
+def test_a_plain_rollback_does_not_return_to_a_release_that_was_taken_back_with_its_data(world):
+    world.up(shop(db=1, migrate=1, web=0))
+    migrate(world)
+    roll_back(world)
+    assert world.roll_back().action == "rollback to 1"
+
+
+def test_up_with_the_old_file_during_a_conversion_restores_the_data_first(world):
+    world.workers = {"db:2"}
+    world.submit(shop(db=2, migrate=1, web=1))
+    world.lead_for(15)
+    assert "db:2" in world.data[DATA]
+    assert (world.up(shop(db=1, migrate=1, web=1)).phase, world.data[DATA]) == ("succeeded", ("db:1", "row", "db:1"))
+    assert unfinished_operations(world.snapshot) == ()
+
+
+@pytest.mark.parametrize("is_after_switch", [False, True])
+def test_a_rollback_with_data_whose_user_loses_the_right_leaves_no_service_stopped(world, is_after_switch):
+    def authorize(*_):
+        if world.stack.is_switching_data or not is_after_switch:
+            raise PermissionDenied("the user who submitted the release was removed")
+
+    migrate(world)
+    world.authorize = authorize
+    outcome = roll_back(world).phase, running_images(world), "migrated to 2" in world.data[DATA]
+    world.lead_for(3)
+    assert outcome == (
+        ("succeeded", ["db:1", "web:1"], False) if is_after_switch else ("undone", ["db:1", "web:2"], True)
+    )
+    assert unfinished_operations(world.snapshot) == ()
 
 
 def test_an_earlier_release_gets_its_own_data_or_none(world):
