@@ -12,6 +12,7 @@ from typing import Any, NoReturn, TypeVar
 from pyswarm.agent_runtime.container.entry import Entry
 from pyswarm.agent_runtime.container.inventory import Inventory
 from pyswarm.agent_runtime.container.record import ContainerRecord
+from pyswarm.common.values.container_name import TASK_LABEL
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 T = TypeVar("T")
@@ -29,6 +30,8 @@ class ContainerLocks:
         self._operations: set[asyncio.Task[Any]] = set()
         self._frozen_volumes: dict[asyncio.Event, tuple[frozenset[str], OnDelay]] = {}
         """The names of frozen volumes and their `on_delay`, keyed by the event that is set when their freeze ends."""
+        self.standalone_writes: dict[str, bool] = {}
+        """For the volumes that a caller has entered: whether a standalone container was started to write them since."""
 
     @asynccontextmanager
     async def locked(self, container_id: str) -> AsyncIterator[Entry]:
@@ -65,8 +68,13 @@ class ContainerLocks:
             await self.wait_for_thaw(entry)
             async with entry.lock:
                 if self._freeze_delaying(entry) is None:
+                    self._note_standalone_writes(entry.record)
                     yield
                     return
+
+    def _note_standalone_writes(self, record: ContainerRecord) -> None:
+        if self.standalone_writes and TASK_LABEL not in record.config.labels:
+            self.standalone_writes.update({name: True for name in self.standalone_writes if record.writes_to([name])})
 
     def _freeze_delaying(self, entry: Entry) -> asyncio.Event | None:
         for thawed, (volume_names, _) in self._frozen_volumes.items():

@@ -61,6 +61,7 @@ SINCE: Final[Mapping[str, int]] = {
     "NetworkTrouble.keeps_path_plain": 8,
     "VolumeCopy.point": 8,
     "VolumeSnapshot.point": 8,
+    "VolumeOwner.last_images": 8,
     "VolumeOperation.point": 8,
     "VolumeOperation.is_ready": 8,
     "VolumeOperation.former_images": 8,

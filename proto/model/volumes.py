@@ -427,7 +427,8 @@ class VolumeOwner(Struct, frozen=True, omit_defaults=True, gc=False, tag="owner"
 
     Its id is the volume's name, with the placeholders that differ between tasks. `service_id` is a service of that
     stack that mounts the volume for writing, while there is one. `guests` are the names of services of other stacks
-    that have mounted the volume while the owner did.
+    that have mounted the volume while the owner did. `last_images` is a digest of the images that could write it when
+    the stack was last removed.
     """
 
     id: str
@@ -437,3 +438,4 @@ class VolumeOwner(Struct, frozen=True, omit_defaults=True, gc=False, tag="owner"
     stack: str = ""
     service_id: str = ""
     guests: tuple[str, ...] = ()
+    last_images: str = ""

@@ -78,8 +78,13 @@ class PointJobs:
         return pb.VolumeJobResult(volumes=results, pause_seconds=work.pause_seconds)
 
     async def are_unchanged(self, job: pb.VolumeJob) -> bool:
-        """Whether the volumes of a FETCH job have no writer, and still equal the copies that it would restore."""
+        """Whether the volumes of a FETCH job have no writer, and still equal the copies that it would restore.
+
+        Raises FailedPrecondition if restoring them would revert what a standalone container has written.
+        """
         _validate(job)
+        for volume in job.volumes:
+            await self._check_no_standalone_writer(volume)
         if any(volume.HasField("pool") for volume in job.volumes):
             return False
         for volume in job.volumes:
@@ -90,6 +95,15 @@ class PointJobs:
                 if not await run_to_completion(partial(is_unchanged, source, copy), takes_long=True):
                     return False
         return True
+
+    async def _check_no_standalone_writer(self, volume: pb.JobVolume) -> None:
+        """A removed container leaves no record, and the locks forget all when the daemon restarts."""
+        with disk_errors(f"read copy {volume.source_copy_id}", self._copies.root):
+            copy = await asyncio.to_thread(read_volume, self._copies.path(volume.source_copy_id or volume.copy_id))
+        standalone = [record for record in self._writers([volume.name]) if TASK_LABEL not in record.config.labels]
+        has_run = any(each.is_alive or (copy is not None and each.started_at > copy.created_at) for each in standalone)
+        if has_run or self._parts.locks.standalone_writes.get(volume.name):
+            raise FailedPrecondition(f"a standalone container may have written volume {volume.name}, so its data stays")
 
     async def _copy(self, job: pb.VolumeJob, work: _Work) -> None:
         # The copies are synced and get their ids when `stagings` is left, which the containers need not wait for.
@@ -105,6 +119,7 @@ class PointJobs:
         names, delayed = frozenset(volume.name for volume in job.volumes), asyncio.Queue[ContainerRecord]()
         with self._parts.locks.delaying_writers(names, on_delay=delayed.put_nowait):
             self._check_last_writer(names, job.former_task_ids)  # the job may be late, or repeated after a crash
+            self._parts.locks.standalone_writes.update(dict.fromkeys(names, False))
             # A sidecar is restarted in place, and what it then writes would be missing from the copy.
             is_restart = _task_of(await delayed.get()) in job.former_task_ids
             if is_restart or any(record.is_alive for record in self._writers(names)):

@@ -13,11 +13,13 @@ from pyswarm.manager.api.access.services import ServiceRules
 from pyswarm.manager.api.access.writes import PlanCheck
 from pyswarm.manager.core.ownership.volume_names import VolumeUse
 from pyswarm.manager.core.tasks.managed_objects import check_unmanaged
+from pyswarm.manager.core.volumes.copies import revertible_ids
 from pyswarm.manager.store.changes import Change, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import PermissionDenied
 from pyswarm.proto.model.objects import STACK_LABEL, Config, Secret
 from pyswarm.proto.model.releases import Baseline
+from pyswarm.proto.model.volumes import ManagedVolume
 
 
 def authorize(rights: Rights, snapshot: Snapshot, changes: Sequence[Change]) -> None:
@@ -96,12 +98,20 @@ def check_backup_options(rights: Rights, *, target: str, is_live: bool = False) 
         )
 
 
-def check_may_manage_copies(rights: Rights, snapshot: Snapshot, name: str) -> None:
-    """Raise PermissionDenied unless the caller may restore and discard this volume's retained copies."""
-    if not rights.is_admin and not rights.has_folder_volume(snapshot, name):
+def check_may_manage_copies(rights: Rights, snapshot: Snapshot, name: str, copy_id: str = "") -> None:
+    """Raise PermissionDenied unless the caller may handle this retained copy, or without an id all of the volume's."""
+    has_all = rights.is_admin or rights.has_folder_volume(snapshot, name)
+    if not has_all and not _may_revert_to(rights, snapshot, name, copy_id):
         message = "only an admin may restore or discard the data of a volume that is not a folder of your projects"
-        raise_refusals([Refusal("volume", name, "", message, "Ask an admin.")])
+        remedy = "Ask an admin. Whoever may roll a stack back with its data may also handle what that has set aside."
+        raise_refusals([Refusal("volume", name, "", message, remedy)])
     check_may_write_volume(rights, snapshot, name)
+
+
+def _may_revert_to(rights: Rights, snapshot: Snapshot, name: str, copy_id: str) -> bool:
+    ids = (id for volume in snapshot.found_by(ManagedVolume, "volume", name) for id in revertible_ids(volume))
+    is_revertible = bool(copy_id) and any(id.startswith(copy_id) for id in ids)
+    return is_revertible and PlanCheck(rights, snapshot, ()).may_revert_volume(name)
 
 
 def check_stack_request(rights: Rights, stack: str) -> None:

@@ -20,9 +20,10 @@ from pyswarm.manager.core.allocator.port_access import differ_only_in_privacy
 from pyswarm.manager.core.orchestrator.updates.rolling_update import revision_for
 from pyswarm.manager.core.ownership.volume_names import VolumeUse
 from pyswarm.manager.core.references.payloads import Payload
+from pyswarm.manager.core.releases.restore_points import stacks_of_volume
 from pyswarm.manager.core.tasks.managed_objects import is_managed
 from pyswarm.manager.core.volumes.cluster_users import is_created, named_mounts
-from pyswarm.manager.core.volumes.copies import blank_record, only_copies
+from pyswarm.manager.core.volumes.copies import blank_record, only_copies, revertible_ids, was_set_aside
 from pyswarm.manager.core.volumes.records import with_current_node
 from pyswarm.manager.store.changes import Change, Create, Delete, Expect, Update
 from pyswarm.manager.store.kinds import KIND_OF
@@ -47,7 +48,7 @@ from pyswarm.proto.model.objects import (
 )
 from pyswarm.proto.model.releases import Release, Stack, name_of_stack
 from pyswarm.proto.model.users import UserRole
-from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, VolumeOperation
+from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, OperationVolume, VolumeOperation, VolumeOwner
 
 _ASK_ADMIN: Final = "Ask an admin. `pyswarm whoami` shows your role and scope."
 
@@ -142,7 +143,11 @@ class PlanCheck:
                 pass
             case (ManagedVolume() | None) as before, ManagedVolume() as after if self._edits_copies(before, after):
                 pass
-            case None, VolumeOperation() as after if self._restores_folder(after):
+            case ManagedVolume() as before, ManagedVolume() as after if self._handles_set_aside_data(before, after):
+                pass
+            case None, VolumeOperation() as after if self._restores_own_copies(after):
+                pass
+            case VolumeOwner() as before, VolumeOwner() as after if self._records_last_images(before, after):
                 pass
             case ((ClusterImage() | None), ClusterImage() as image) | (ClusterImage() as image, None):
                 yield from self._image_refusals(image, is_removed=new is None)
@@ -177,6 +182,16 @@ class PlanCheck:
         elif self._services.volumes.mount_refusal(VolumeUse(name, "", read_only=True)):
             message = "only an admin may back it up, because you may not mount it"
             yield Refusal("volume", name, "", message, _ASK_ADMIN)
+
+    def may_revert_volume(self, name: str) -> bool:
+        """Whether the volume is one stack's alone, and the caller may roll that stack back with its data."""
+        stacks = stacks_of_volume(self._snapshot, name)
+        if len(stacks) != 1 or not (stack := stacks.pop()):
+            return False
+        if not (self._rights.has_stack(stack) and self._owns_volume(name)):
+            return False
+        removals = (Delete("service", service.id) for service in self._snapshot.services_of_stack(stack))
+        return all(next(self.refusals(removal), None) is None for removal in removals)
 
     def _owns_versions(self, kind: str, base: str) -> bool:
         """Whether the caller owns all versions of a secret or config. A new version replaces them everywhere."""
@@ -290,7 +305,7 @@ class PlanCheck:
         backups = (obj for obj in created if isinstance(obj, VolumeOperation) and obj.kind is OperationKind.BACKUP)
         return {part.volume_id for backup in backups for part in backup.volumes}
 
-    def _restores_folder(self, operation: VolumeOperation) -> bool:
+    def _restores_own_copies(self, operation: VolumeOperation) -> bool:
         """Whether it restores retained copies in place. The writes of its volumes' records are checked separately."""
         written = (change.object for change in self._changes if isinstance(change, Create | Update))
         records = {(obj.id, obj.name) for obj in written if isinstance(obj, ManagedVolume)}
@@ -299,8 +314,29 @@ class PlanCheck:
             and not operation.target
             and operation.source_node_id == operation.destination_node_id
             and all((part.volume_id, part.name) in records for part in operation.volumes)
-            and all(self._rights.has_folder_volume(self._snapshot, part.name) for part in operation.volumes)
+            and all(map(self._may_restore, operation.volumes))
         )
+
+    def _may_restore(self, part: OperationVolume) -> bool:
+        if self._rights.has_folder_volume(self._snapshot, part.name):
+            return True
+        record = self._snapshot.find(ManagedVolume, part.volume_id)
+        return record is not None and part.backup_id in revertible_ids(record) and self.may_revert_volume(part.name)
+
+    def _handles_set_aside_data(self, old: ManagedVolume, new: ManagedVolume) -> bool:
+        """Whether a change only discards what a restore has replaced, or goes with a restore, which is checked too."""
+        if new not in (replace(each, copies=new.copies) for each in (old, with_current_node(self._snapshot, old))):
+            return False
+        changed = [copy for copy in old.copies if copy not in new.copies]
+        is_discard = bool(changed) and all(map(was_set_aside, changed)) and len(old.copies) == len(new.copies)
+
+        created = (change.object for change in self._changes if isinstance(change, Create))
+        restores = (obj for obj in created if isinstance(obj, VolumeOperation) and obj.kind is OperationKind.RESTORE)
+        is_restore = new.copies == old.copies and any(p.volume_id == new.id for op in restores for p in op.volumes)
+        return (is_discard or is_restore) and self.may_revert_volume(new.name)
+
+    def _records_last_images(self, old: VolumeOwner, new: VolumeOwner) -> bool:
+        return replace(old, last_images=new.last_images) == new and self._rights.has_stack(old.stack)
 
     @cached_property
     def _written_services(self) -> dict[str, Service]:

@@ -50,6 +50,7 @@ from pyswarm.manager.core.operations.stack_payloads import PayloadStep, apply_pa
 from pyswarm.manager.core.operations.storage_changes import check_storage_changes
 from pyswarm.manager.core.orchestrator.named_volumes import with_named_volumes
 from pyswarm.manager.core.orchestrator.stopping import started
+from pyswarm.manager.core.ownership.last_images import record_last_images
 from pyswarm.manager.core.references.networks import with_networks
 from pyswarm.manager.core.references.payloads import with_references
 from pyswarm.manager.core.references.proxy_network import has_routes_after, prepare_proxy_network
@@ -231,6 +232,7 @@ def remove_stack(snapshot: Snapshot, name: str) -> StackDecision:
         raise NotFound(f"nothing found in stack: {name}", remedy="`pyswarm stack ls` lists them.")
     changes = [change for service in services for change in removed_service(service)]
     changes += record_removals(snapshot, services)
+    changes += record_last_images(snapshot, name)
     outcome = [StackChange(s.id, s.spec.name, "removed") for s in services]
     after = snapshot.with_changes(changes, version=snapshot.version + 1)
     for payload in payloads:

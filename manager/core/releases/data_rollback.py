@@ -49,6 +49,7 @@ def _with_points(stack: Stack) -> list[ReleaseStatus]:
 def _named_point(stack: Stack, point_id: str) -> RestorePoint:
     for status in stack.history:
         if status.point is not None and status.point.id == point_id and status.point.taken_at:
+            _check_has_release(stack, status.point)
             return status.point
     raise NotFound(
         f"the history of stack {stack.id} no longer has the release of restore point {point_id}",
@@ -69,6 +70,8 @@ def _point_of(snapshot: Snapshot, stack: Stack, number: int) -> RestorePoint:
         points = []  # a release that the history has dropped may have changed the data
 
     if not points:
+        if not number and later and later[0].point is not None:
+            _check_has_release(stack, later[0].point)
         raise FailedPrecondition(
             f"stack {stack.id} has no restore point" + (f" with the data of release {number}" if number else ""),
             remedy="One is taken before a release changes a one-time step, or the image of a service with data. "
@@ -105,6 +108,16 @@ def _skipped_point_warnings(stack: Stack, point: RestorePoint) -> list[str]:
         "the newest restore point was taken after a release that did not succeed, and may have damaged the data. "
         f"To return to it instead, run `pyswarm data restore {newest.id}`"
     ]
+
+
+def _check_has_release(stack: Stack, point: RestorePoint) -> None:
+    if point.release or not point.taken_at or not point.covered:
+        return
+    commands = ", ".join(f"`pyswarm volume restore {volume.name} {volume.copy_id}`" for volume in point.covered)
+    raise FailedPrecondition(
+        f"no release ran when the restore point of stack {stack.id} was taken, so there is none to return to",
+        remedy=f"Stop the stack, run {commands}, and deploy the earlier file.",
+    )
 
 
 def _check_restorable(snapshot: Snapshot, stack: str, point: RestorePoint) -> None:

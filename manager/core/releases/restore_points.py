@@ -16,6 +16,7 @@ from pyswarm.common.specs.storage.restore_points import POINT_LABEL, limit_of
 from pyswarm.common.specs.storage.volume_options import is_cluster_mount, is_node_local_volume
 from pyswarm.common.template.placeholders import has_placeholder
 from pyswarm.manager.core.operations.defaults import restricting_users
+from pyswarm.manager.core.ownership.last_images import differs_from_last_images
 from pyswarm.manager.core.ownership.volume_names import VolumeUse
 from pyswarm.manager.core.ownership.volume_owners import owning_stacks
 from pyswarm.manager.core.releases.history import status_of, with_status
@@ -134,9 +135,14 @@ def exceeds_disk_quota(snapshot: Snapshot, stack: str) -> bool:
 
 def is_shared(snapshot: Snapshot, stack: str, volume: str) -> bool:
     """Whether a restore would take back another stack's data."""
+    return bool(stacks_of_volume(snapshot, volume) - {stack})
+
+
+def stacks_of_volume(snapshot: Snapshot, volume: str) -> set[str]:
+    """Return the stacks that own or write a volume, "" for a service outside any."""
     uses = (use for location in locations_of_volume(snapshot, volume) for use in location.uses)
     writers = (snapshot.service_by_name(use.service_name) for use in uses if not use.is_read_only)
-    return bool({*owning_stacks(snapshot, volume), *(service.stack for service in writers if service)} - {stack})
+    return {*owning_stacks(snapshot, volume), *(service.stack for service in writers if service)}
 
 
 def new_images(snapshot: Snapshot, release: Release, rollout: Rollout) -> Iterator[tuple[Service, ServiceSpec]]:
@@ -162,6 +168,8 @@ def running_release(stack: Stack) -> int:
 def _may_change_data(snapshot: Snapshot, stack: Stack, release: Release, rollout: Rollout) -> bool:
     if any(new_images(snapshot, release, rollout)):
         return True
+    if not snapshot.services_of_stack(stack.id):
+        return differs_from_last_images(snapshot, stack.id, release.services)
 
     running = snapshot.find(Release, release_id(stack.id, running_release(stack)))
     recorded = {spec.name: spec for spec in (running.services if running else ())}
@@ -187,7 +195,9 @@ def _applied_specs(release: Release, rollout: Rollout) -> list[ServiceSpec]:
 def _stack_data(snapshot: Snapshot, release: Release) -> list[PointVolume]:
     """Return what a stack's services write. Of several services that mount a volume, the lowest limit counts."""
     volumes: dict[tuple[str, str], PointVolume] = {}
-    for service in snapshot.services_of_stack(release.stack):
+    # After `down`, the services of the release find the volumes that those of their names have left.
+    services = snapshot.services_of_stack(release.stack) or [Service("", spec=spec) for spec in release.services]
+    for service in services:
         mounts = mounts_of(service.spec.task_template) if service.spec.task_template.one_off is None else ()
         for mount in filter(writes_data, mounts):
             for volume in _data_of_mount(snapshot, service, mount, _new_limit(release, service, mount)):

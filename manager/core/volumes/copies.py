@@ -13,9 +13,14 @@ from pyswarm.proto.model.volumes import (
     CopyState,
     ManagedVolume,
     OperationKind,
+    PointPurpose,
     VolumeCopy,
     VolumeOperation,
+    VolumeSnapshot,
 )
+
+REPLACED_IN_PLACE: Final = "replaced by a restore"
+"""The reason of the copy that a restore of a `local` volume leaves on its node."""
 
 _REPLACED_BY: Final = {
     OperationKind.MOVE: ReasonCode.MOVED,
@@ -36,6 +41,18 @@ def replacement_reason(kind: OperationKind, destination_name: str) -> StateReaso
 def is_replaced_data(copy: VolumeCopy) -> bool:
     """Whether the copy held the volume's live data until its `created_at`. Other copies have an unknown age."""
     return known_reason(copy.origin).code in _REPLACED_BY.values()
+
+
+def was_set_aside(copy: VolumeCopy) -> bool:
+    """Whether a restore has replaced this data, such as that of a rollback."""
+    return copy.reason == REPLACED_IN_PLACE or known_reason(copy.origin).code == ReasonCode.RESTORED
+
+
+def revertible_ids(volume: ManagedVolume) -> list[str]:
+    """Return the ids of the restore points that a rollback with data uses, and of the copies that it leaves."""
+    parts: list[VolumeCopy | VolumeSnapshot] = [*volume.copies, *(volume.cluster.snapshots if volume.cluster else ())]
+    points = [part.id for part in parts if part.point is not None and part.point.purpose == PointPurpose.RELEASE]
+    return [*points, *(copy.id for copy in volume.copies if was_set_aside(copy))]
 
 
 def was_left_by_move(copy: VolumeCopy) -> bool:

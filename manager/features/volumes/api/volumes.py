@@ -165,7 +165,7 @@ class VolumesServicer(StoreServicer, volumes_pb2_grpc.VolumesServicer):
         return await self._start(move, request.volume, to_node=request.to_node)
 
     async def DiscardVolumeCopy(self, request: pb.DiscardVolumeCopyRequest, context: Any) -> pb.ManagedVolume:
-        check_may_manage_copies(caller_rights(), await self._read(), request.volume.name)
+        check_may_manage_copies(caller_rights(), await self._read(), request.volume.name, request.id)
         return await self._change(request.volume, lambda snapshot, volume: discard(snapshot, volume, request.id))
 
     async def ForgetVolume(self, request: pb.ForgetVolumeRequest, context: Any) -> pb.ForgetVolumeResponse:
@@ -217,7 +217,7 @@ def plan_restore(
     new_id: NewId,
 ) -> tuple[ManagedVolume, Plan]:
     """Return the named volume and the plan that restores it (pure). Raises PermissionDenied, and like `restore`."""
-    check_may_manage_copies(rights, snapshot, request.volume.name)
+    check_may_manage_copies(rights, snapshot, request.volume.name, request.id)
     if not rights.is_admin and (request.new_name or request.to_node or not request.id):
         raise PermissionDenied(
             "only an admin may restore a backup, or use --as or --to",
@@ -243,7 +243,7 @@ def plan_restore(
 
 
 def visible_operation(snapshot: Snapshot, rights: Rights, id: str) -> VolumeOperation:
-    """Only admins may abbreviate the id, or see more than backups and the operations on projects' folders (pure)."""
+    """Only admins may abbreviate the id, or see more than backups, restores of copies, and work on folders (pure)."""
     if rights.is_admin:
         return one_operation(snapshot, id)
     operation = snapshot.find(VolumeOperation, id)
@@ -253,7 +253,8 @@ def visible_operation(snapshot: Snapshot, rights: Rights, id: str) -> VolumeOper
 
 
 def _may_follow(snapshot: Snapshot, rights: Rights, operation: VolumeOperation, name: str) -> bool:
-    if operation.kind is OperationKind.BACKUP:
+    restores_copy = operation.kind is OperationKind.RESTORE and not operation.target
+    if operation.kind is OperationKind.BACKUP or restores_copy:
         return rights.scope is None or rights.scope.has_volume(snapshot, name)
     return rights.has_folder_volume(snapshot, name)
 

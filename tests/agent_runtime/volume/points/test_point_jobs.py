@@ -9,6 +9,7 @@ from lib.runtime.runtime_host import RuntimeHost
 from lib.util.timeouts import eventually
 
 from pyswarm.common.rpc.client import open_unix_channel
+from pyswarm.common.values.container_name import TASK_LABEL
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.v1 import types_pb2 as types
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
@@ -29,6 +30,10 @@ async def create(host: RuntimeHost, id: str, script: str, *volumes: str) -> None
 
 async def take(host: RuntimeHost, *volumes: pb.JobVolume, **fields: Any) -> pb.VolumeJobResult:
     job = pb.VolumeJob(id="job", operation_id="op", action=pb.VolumeJob.POINT, volumes=volumes, **fields)
+    return await run(host, job)
+
+
+async def run(host: RuntimeHost, job: pb.VolumeJob) -> pb.VolumeJobResult:
     async with open_unix_channel(host.paths.runtime_socket) as channel:
         result: pb.VolumeJobResult = await VolumeDataStub(channel).RunVolumeJob(job)
     return result
@@ -71,6 +76,28 @@ async def test_a_conversion_is_copied_after_the_old_container_and_before_the_new
 
     with pytest.raises(FailedPrecondition, match="another container"):
         await take(host, pb.JobVolume(name="db", copy_id="late"), former_task_ids=["old"])
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+async def test_a_conversion_is_not_undone_after_a_standalone_container_has_written(host: RuntimeHost, is_removed):
+    name = f"shop{is_removed:d}"
+    mounts = [types.Mount(type=types.VOLUME, source=name, target="/data")]
+    for id, labels in (("v1", {TASK_LABEL: "v1"}), ("v2", {TASK_LABEL: "v2"}), ("user", {})):
+        await host.create_standalone(f"{name}-{id}", "sh", "-c", "echo >> /data/file", mounts=mounts, labels=labels)
+    await host.live(f"{name}-v1")
+    guard = asyncio.create_task(take(host, pb.JobVolume(name=name, copy_id=name), former_task_ids=["v1"]))
+    assert not (await asyncio.wait([guard], timeout=1))[0], "it must wait for the next container"
+    await host.live(f"{name}-v2")
+    await guard
+
+    volume = pb.JobVolume(name=name, copy_id=f"{name}-back", source_copy_id=name)
+    job = pb.VolumeJob(id="fetch", operation_id="op", action=pb.VolumeJob.FETCH, volumes=[volume], skips_unchanged=True)
+    await run(host, job)
+    await host.live(f"{name}-user")
+    if is_removed:
+        await host.remove(f"{name}-user")
+    with pytest.raises(FailedPrecondition, match="standalone container"):
+        await run(host, job)
 
 
 async def test_no_conversion_is_copied_if_the_old_container_restarts_and_writes_on(host: RuntimeHost) -> None:

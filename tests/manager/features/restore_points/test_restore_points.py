@@ -8,12 +8,19 @@ from msgspec.structs import replace
 from pyswarm.common.rules.node_support.agent_features import RESTORE_POINTS, TASK_FEATURES, VOLUME_JOBS
 from pyswarm.common.rules.releases import data_advice
 from pyswarm.common.specs.storage.restore_points import POINT_LABEL
+from pyswarm.manager.api.access.checks import authorize, check_may_manage_copies
+from pyswarm.manager.api.access.rights import Rights
+from pyswarm.manager.api.access.scope import Scope
+from pyswarm.manager.core.operations.stacks import remove_stack
+from pyswarm.manager.core.ownership.volume_owners import record_owners
 from pyswarm.manager.core.releases.operator_requests import abort_release
 from pyswarm.manager.core.releases.restore_points import predict_point
 from pyswarm.manager.core.volumes.records import record_for
 from pyswarm.manager.features.restore_points.new_volumes import start_copies
+from pyswarm.manager.features.volumes.api.volumes import plan_restore, visible_operation
 from pyswarm.manager.features.volumes.local.stack_volumes import forget_volume, remaining_data
 from pyswarm.manager.features.volumes.operations import new_operation, operation_on, start_changes
+from pyswarm.manager.features.volumes.requests import discard
 from pyswarm.manager.features.volumes.sets import nodes_with_volume
 from pyswarm.manager.features.volumes.transitions import unfinished_operations
 from pyswarm.manager.store.changes import Create, Update
@@ -23,13 +30,16 @@ from pyswarm.proto.model.conditions import DISK_LOW, NodeCondition
 from pyswarm.proto.model.releases import Release, Rollout
 from pyswarm.proto.model.spec import Mount, RestartPolicy
 from pyswarm.proto.model.states import FailureAction, MountType, RestartCondition
+from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.model.volumes import BackupPolicy, BackupTarget, ManagedVolume, OperationKind
 from pyswarm.proto.v1.volume_jobs_pb2 import VolumeJob
+from pyswarm.proto.v1.volumes_pb2 import RestoreVolumeRequest
 
 pytestmark = pytest.mark.long
 
 DATA = "shop_data"
 MOUNTS = (Mount(MountType.VOLUME, DATA, "/data"),)
+OPERATOR = Rights(UserRole.OPERATOR, Scope(("shop",)))
 
 
 def shop(*, labels=None, action=FailureAction.ROLLBACK, **versions):
@@ -231,18 +241,99 @@ def test_up_with_the_old_file_during_a_conversion_restores_the_data_first(world)
 
 @pytest.mark.parametrize("is_after_switch", [False, True])
 def test_a_rollback_with_data_whose_user_loses_the_right_leaves_no_service_stopped(world, is_after_switch):
-    def authorize(*_):
+    def refuse(*_):
         if world.stack.is_switching_data or not is_after_switch:
             raise PermissionDenied("the user who submitted the release was removed")
 
     migrate(world)
-    world.authorize = authorize
+    world.authorize = refuse
     outcome = roll_back(world).phase, running_images(world), "migrated to 2" in world.data[DATA]
     world.lead_for(3)
     assert outcome == (
         ("succeeded", ["db:1", "web:1"], False) if is_after_switch else ("undone", ["db:1", "web:2"], True)
     )
     assert unfinished_operations(world.snapshot) == ()
+
+
+def down(world):
+    world.apply(record_owners(world.snapshot, world.snapshot.services()).changes)
+    plan, _ = remove_stack(world.snapshot, "shop")
+    authorize(OPERATOR, world.snapshot, plan.changes)
+    world.apply(plan.changes)
+    world.run_for(30)
+
+
+@pytest.mark.parametrize(("versions", "has_point"), [((2, 1, 1), True), ((1, 2, 1), True), ((1, 1, 2), False)])
+def test_a_new_image_after_down_takes_a_point_of_the_volumes_that_stayed(world, versions, has_point):
+    down(world)
+    status = world.up(shop(**dict(zip(("db", "migrate", "web"), versions, strict=True))))
+    assert (status.phase, list(world.copies.values())) == ("succeeded", [("db:1", "row")] * has_point)
+
+
+def test_a_point_from_after_down_has_no_release_and_is_restored_by_volume(world):
+    down(world)
+    point = world.up(shop(db=2, migrate=1, web=1)).point
+    with pytest.raises(FailedPrecondition, match="no release ran") as caught:
+        world.submit_data_rollback()
+    assert f"pyswarm volume restore {DATA} {point.covered[0].copy_id}" in caught.value.remedy
+    restore_as(world, OPERATOR, point.covered[0].copy_id)
+    assert world.data[DATA][:2] == ("db:1", "row")
+
+
+def restore_as(world, rights, copy_id):
+    request = RestoreVolumeRequest(volume={"name": DATA}, id=copy_id[:12])
+    _, plan = plan_restore(world.snapshot, rights, request, now=world.clock.now(), new_id=world.new_id)
+    world.apply(plan.changes)
+    (operation,) = unfinished_operations(world.snapshot)
+    visible_operation(world.snapshot, rights, operation.id)
+    world.lead_for(15)
+
+
+def discard_as(world, rights, copy_id):
+    check_may_manage_copies(rights, world.snapshot, DATA, copy_id)
+    plan = discard(world.snapshot, record_for(world.snapshot, DATA, home(world)), copy_id)
+    authorize(rights, world.snapshot, plan.changes)
+    world.apply(plan.changes)
+    world.lead_for(3)
+
+
+def set_aside(world):
+    world.apply(record_owners(world.snapshot, world.snapshot.services()).changes)
+    migrate(world)
+    roll_back(world)
+    return next(id for id, writes in world.copies.items() if "migrated to 2" in writes)
+
+
+def test_an_operator_restores_and_deletes_what_a_rollback_has_set_aside(world):
+    copy_id = set_aside(world)
+    restore_as(world, OPERATOR, copy_id)
+    assert "migrated to 2" in world.data[DATA]
+    discard_as(world, OPERATOR, copy_id)
+    assert copy_id not in world.copies
+
+
+@pytest.mark.parametrize("act", [restore_as, discard_as])
+@pytest.mark.parametrize("cause", ["viewer", "stranger", "elevated service", "shared volume", "other copy"])
+def test_nobody_else_handles_that_data_and_an_operator_no_other(world, act, cause):
+    copy_id, rights = set_aside(world), OPERATOR
+    if cause == "viewer":
+        rights = replace(OPERATOR, role=UserRole.VIEWER)
+    if cause == "stranger":
+        rights = replace(OPERATOR, scope=Scope(("bank",)))
+    if cause == "elevated service":
+        world.create(with_container(*project(admin=1), mounts=(Mount(MountType.BIND, "/", "/host"),)))
+    if cause == "shared volume":
+        world.create(with_container(replace(*project(admin=1), name="other", labels={}), mounts=MOUNTS))
+        world.run_for(10)
+    if cause == "other copy":
+        record = record_for(world.snapshot, DATA, home(world))
+        world.apply([Update(replace(record, copies=tuple(replace(c, reason="moved") for c in record.copies)))])
+
+    with pytest.raises(PermissionDenied):
+        act(world, rights, copy_id)
+    plan = discard(world.snapshot, record_for(world.snapshot, DATA, home(world)), copy_id)
+    with pytest.raises(PermissionDenied):
+        authorize(rights, world.snapshot, plan.changes)
 
 
 def test_an_earlier_release_gets_its_own_data_or_none(world):
