@@ -83,6 +83,10 @@ def summarize_builds(translation: Translation, plan: BuildPlan) -> tuple[BuildSu
     )
 
 
+def placeholder_for(image: str) -> str:
+    return f"{image}:latest@{PLACEHOLDER_DIGEST}"
+
+
 def _uploads_of(specs: Sequence[ServiceSpec], translation: Translation) -> tuple[Upload, ...]:
     volumes = {mount.source for spec in specs for mount in mounts_of(spec.task_template)}
     return tuple(upload for upload in translation.mounts.uploads if upload.volume in volumes)
@@ -154,7 +158,7 @@ def _planned_references(
     statuses: Mapping[str, ImageStatus], unbuilt: Collection[str], deployed: DeployedStack
 ) -> dict[str, str]:
     """An image that is about to be built again is planned as it runs now, and a new one with a placeholder."""
-    placeholders = {image: f"{image}:latest@{PLACEHOLDER_DIGEST}" for image in unbuilt}
+    placeholders = {image: placeholder_for(image) for image in unbuilt}
     running = _deployed_images(deployed, unbuilt)
     built = {image: status.reference for image, status in statuses.items() if status.reference}
     return placeholders | running | built

@@ -50,12 +50,19 @@ from pyswarm.cli.library.up.plan import (
     read_stack,
     starting_specs,
 )
-from pyswarm.cli.library.up.planned_builds import PLACEHOLDER_DIGEST, BuildPlan, plan_builds, summarize_builds
+from pyswarm.cli.library.up.planned_builds import (
+    PLACEHOLDER_DIGEST,
+    BuildPlan,
+    placeholder_for,
+    plan_builds,
+    summarize_builds,
+)
 from pyswarm.cli.library.up.planned_services import ServiceSelection, select_services
 from pyswarm.cli.library.up.shipped_changes import find_shipped_changes
 from pyswarm.cli.library.up.stale_folders import StaleVolumes, stale_volumes
 from pyswarm.cli.records import StackDeploy
 from pyswarm.cli.settings import Settings
+from pyswarm.common.rules.storage.mount_claims import has_writable_mount
 from pyswarm.common.specs.content_policy import ContentPolicy
 from pyswarm.common.specs.storage.image_mounts import merges_of
 from pyswarm.common.values.object_name import stack_service_name
@@ -164,7 +171,7 @@ class _DeployPlanner:
         summary = await self._with_warnings(summary, services=services, specs=specs, from_managers=planned.warnings)
         summary = await self._with_details(summary)
         return ProjectPlan(
-            summary=replace(summary, restore_point=from_message(planned.point, RestorePoint)),
+            summary=replace(summary, restore_point=await self._predict_point(deploy, planned)),
             request=self._request,
             deploy=replace(deploy, unchanged_since=planned.version),
             specs=specs,
@@ -271,6 +278,16 @@ class _DeployPlanner:
             if self._options.one_off:
                 deploy = self._options.one_off(deploy, self._deployed)
             return await self._client.plan_deploy(deploy)
+
+    async def _predict_point(self, deploy: StackDeploy, planned: pb.StackPlan) -> RestorePoint:
+        """An image that is yet to be built again was planned as it runs, which calls for no restore point."""
+        placeholders = {self._builds.references[image]: placeholder_for(image) for image in self._builds.unbuilt}
+        with_new_images = with_images(deploy.services, placeholders)
+        has_data = any(has_writable_mount(spec.task_template) for spec in self._deployed.specs.values())
+        may_lack_point = has_data and not planned.point.volumes and not self._options.one_off
+        if may_lack_point and with_new_images != tuple(deploy.services):
+            planned = await self._ask_managers(replace(deploy, services=with_new_images))
+        return from_message(planned.point, RestorePoint)
 
     async def _summarize_changes(
         self, services: Sequence[ServiceSpec], planned: pb.StackPlan, renewed: Mapping[str, str], conflicts: Conflicts

@@ -112,6 +112,17 @@ def test_a_stack_that_is_removed_during_the_rollout_stays_removed(pyswarm, manag
     assert not list(manager.snapshot.services())
 
 
+def test_the_plan_names_the_restore_point_of_an_image_that_is_yet_to_be_built(pyswarm, manager):
+    Path("compose.yaml").write_text("services: {db: {build: ., volumes: ['data:/data']}}\nvolumes: {data: {}}")
+    Path("Dockerfile").write_text("FROM scratch\n")
+    pyswarm.ok("up", "--no-wait")
+    manager.until(lambda: bool(manager.running("shop_db")))
+    assert "restore point" not in pyswarm.ok("up", "--dry-run")
+
+    Path("Dockerfile").write_text("FROM scratch\nENV VERSION=2\n")
+    assert "restore point of shop_data" in pyswarm.ok("up", "--dry-run").replace(" is taken", "")
+
+
 def test_a_folder_with_other_files_is_still_repaired_after_a_failed_build(pyswarm, manager, storage, monkeypatch):
     Path("src").mkdir()
     Path("src/main.py").write_text("pass")
