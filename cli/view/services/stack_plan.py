@@ -22,6 +22,9 @@ _TASKS_SHOWN = 20
 
 
 def plan_text(plan: pb.StackPlan) -> str:
+    if plan.HasField("restored_point"):
+        return _data_rollback_text(plan)
+
     lines = [f"{change.kind.title()} {change.name}: {_action(change)}" for change in plan.others]
     for service in plan.services:
         lines += map(escape_line, _service(service))
@@ -57,6 +60,17 @@ def point_lines(point: RestorePoint) -> Iterator[str]:
         limit = f" (a local volume only up to {' or '.join(map(format_bytes, limits))})" if limits else ""
         yield f"First, a restore point is taken of {names}{limit}."
     yield from (f"There will be {line}." for line in describe_omissions(point))
+
+
+def _data_rollback_text(plan: pb.StackPlan) -> str:
+    """The plan counts only the tasks that its specs replace, whereas a restore stops them all."""
+    changes = (change for change in plan.others if change.action != "unchanged")
+    lines = [f"{change.kind.title()} {change.name}: {_action(change)}" for change in changes]
+    for service in plan.services:
+        lines.append(escape_line(f"Service {service.change.name}: {_VERBS[service.change.action]}"))
+        lines += (escape_line(f"    {line}") for line in (*service.differences, *service.ports))
+    lines.append("\nAll tasks would stop, and start again on the restored data. Nothing has been done.")
+    return "\n".join(lines)
 
 
 def _action(change: pb.StackChange) -> str:
