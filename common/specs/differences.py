@@ -15,7 +15,7 @@ from pyswarm.common.values.route_options import format_options
 from pyswarm.common.values.routes import format_route, route_key
 from pyswarm.proto.model.networks import NetworkReference
 from pyswarm.proto.model.routes import Route
-from pyswarm.proto.model.spec import Companion, ConfigReference, Mount, SecretReference, ServiceSpec
+from pyswarm.proto.model.spec import Companion, ConfigReference, Dependency, Mount, SecretReference, ServiceSpec
 
 _Attachment = Mount | SecretReference | ConfigReference
 
@@ -167,6 +167,9 @@ def _format_value(value: Any) -> str:
         details += (f"task alias {alias}" for alias in value.task_aliases)
         details += map(str, value.port_map)
         return f"{value.network_name} ({', '.join(details)})" if details else value.network_name
+    if isinstance(value, Dependency):
+        condition = f" condition={_format_value(value.condition)}" if value.condition else ""
+        return f"service={value.service}{condition}" + (" optional" if value.is_optional else "")
     if isinstance(value, msgspec.Struct):
         fields = {k: v for k, v in msgspec.to_builtins(value).items() if v not in (None, "", 0, False, [], {})}
         return " ".join(f"{key}={item}" for key, item in fields.items()) or "default"

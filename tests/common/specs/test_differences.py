@@ -6,6 +6,7 @@ from pyswarm.common.specs.differences import differences
 from pyswarm.proto.model.spec import (
     ConfigReference,
     ContainerSpec,
+    Dependency,
     FileTarget,
     LogDriver,
     Mount,
@@ -13,7 +14,7 @@ from pyswarm.proto.model.spec import (
     ServiceSpec,
     TaskSpec,
 )
-from pyswarm.proto.model.states import MountType
+from pyswarm.proto.model.states import MountType, StartCondition
 
 
 def test_a_changed_splunk_token_is_named_but_not_shown() -> None:
@@ -62,3 +63,8 @@ def test_a_new_version_of_a_secret_is_shown_by_name() -> None:
 def test_text_keeps_its_case() -> None:
     old, new = (ServiceSpec(labels={"traefik.tier": value}) for value in ("DB", "db"))
     assert differences(old, new) == ("labels: traefik.tier changed: DB -> db",)
+
+
+def test_a_dependencys_condition_is_named() -> None:
+    new = ServiceSpec(depends_on=(Dependency("shop_db", StartCondition.HEALTHY),))
+    assert differences(ServiceSpec(), new) == ("depends_on: none -> service=shop_db condition=healthy",)
