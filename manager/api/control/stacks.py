@@ -44,7 +44,7 @@ from pyswarm.manager.core.operations.stacks import DeployOptions, StackChange, e
 from pyswarm.manager.core.orchestrator.start_order import describe_dependencies
 from pyswarm.manager.core.references.payloads import newest_secret
 from pyswarm.manager.core.references.proxy_network import as_requested
-from pyswarm.manager.core.releases.data_rollback import draft_data_rollback
+from pyswarm.manager.core.releases.data_rollback import draft_data_rollback, orphaned_point_error
 from pyswarm.manager.core.releases.history import check_unchanged_since, require_release, require_stack
 from pyswarm.manager.core.releases.promotion import draft_promotion
 from pyswarm.manager.core.releases.restore_points import predict_point
@@ -256,7 +256,10 @@ def _rollback_decision(request: pb.RollbackStackRequest) -> Drafter:
     check_understood(request)
 
     def decide(context: Context) -> Draft:
-        require_stack(if_visible(context.snapshot, request.name), request.name)
+        visible = if_visible(context.snapshot, request.name)
+        if request.point_id and visible.stack(request.name) is None:
+            raise orphaned_point_error(request.name, request.point_id)
+        require_stack(visible, request.name)
         if not request.with_data:
             return draft_rollback(context, request.name, request.release)
         # It stops every service, and replaces their data.

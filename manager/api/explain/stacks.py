@@ -1,9 +1,16 @@
 """Build the explanation that `pyswarm why` prints for a stack: its release, and the services that are not up (pure)."""
 
-from pyswarm.common.rules.releases import describe_hand_changes, describe_lock, describe_maintenance, describe_release
+from pyswarm.common.rules.releases import (
+    data_advice,
+    describe_hand_changes,
+    describe_lock,
+    describe_maintenance,
+    describe_release,
+)
 from pyswarm.manager.api.explain.explanation import Explanation
 from pyswarm.manager.core.health.assessor import Assessor
 from pyswarm.manager.core.releases.hand_changes import changed_services
+from pyswarm.manager.core.releases.history import rollback_target
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.health import HealthState
 from pyswarm.proto.model.releases import Phase, Stack
@@ -34,5 +41,8 @@ def explain_stack(snapshot: Snapshot, stack: Stack, *, now: float) -> Explanatio
             f"`pyswarm stack wait {stack.id}` follows the release, and `pyswarm stack abort {stack.id}` undoes it."
         )
     elif shown and shown[-1].phase == Phase.FAILED:
-        remedies.append(f"Deploy it again, or run `pyswarm stack rollback {stack.id}`.")
+        rollback = f", or run `pyswarm stack rollback {stack.id}`" if rollback_target(snapshot, stack) else ""
+        remedies.append(f"Deploy it again{rollback}.")
+        if advice := data_advice(stack.id, shown[-1]):
+            remedies.append(advice)
     return Explanation("stack", stack.id, stack.id, state, tuple(facts), remedies=tuple(remedies))

@@ -35,18 +35,25 @@ def compare(
         new_specs = [deployed_spec(snapshot, service) for service in snapshot.services_of_stack(stack.id)]
         new_networks = {name for name in old_networks if snapshot.named(Network, name) is not None}
 
-    olds, news = (
-        {s.name: redact(comparable_spec(snapshot, s)) for s in specs} for specs in (before.services, new_specs)
-    )
+    olds, news = ({s.name: comparable_spec(snapshot, s) for s in specs} for specs in (before.services, new_specs))
     for name in sorted(olds.keys() | news.keys()):
         if name not in olds or name not in news:
             yield ObjectDiff("service", name, "added" if name in news else "removed")
-        elif lines := differences(olds[name], news[name]):
+        elif lines := _visible_differences(olds[name], news[name], redact):
             yield ObjectDiff("service", name, "changed", lines)
 
     for name in sorted(old_networks ^ new_networks):
         yield ObjectDiff("network", name, "added" if name in new_networks else "removed")
     yield from _changed_payloads(snapshot, stack, old=old, new=new)
+
+
+def _visible_differences(
+    old: ServiceSpec, new: ServiceSpec, redact: Callable[[ServiceSpec], ServiceSpec]
+) -> tuple[str, ...]:
+    """Redacted values all look alike, so a viewer would otherwise take a changed migration for an unchanged one."""
+    lines = differences(redact(old), redact(new))
+    has_hidden_changes = len(differences(old, new)) > len(lines)
+    return (*lines, "values that are hidden from you: changed") if has_hidden_changes else lines
 
 
 def _changed_payloads(snapshot: Snapshot, stack: Stack, *, old: int, new: int) -> Iterator[ObjectDiff]:

@@ -46,15 +46,20 @@ def _with_points(stack: Stack) -> list[ReleaseStatus]:
     return [each for each in stack.history if each.stage and each.point and stack.status_of(each.point.release)]
 
 
+def orphaned_point_error(stack: str, point_id: str) -> NotFound:
+    """A point outlives its release's place in the history, and also `down`, which deletes the history."""
+    return NotFound(
+        f"the history of stack {stack} no longer has the release of restore point {point_id}",
+        remedy="Restore its volumes one by one: `pyswarm volume history NAME` lists their copies.",
+    )
+
+
 def _named_point(stack: Stack, point_id: str) -> RestorePoint:
     for status in stack.history:
         if status.point is not None and status.point.id == point_id and status.point.taken_at:
             _check_has_release(stack, status.point)
             return status.point
-    raise NotFound(
-        f"the history of stack {stack.id} no longer has the release of restore point {point_id}",
-        remedy="Restore its volumes one by one: `pyswarm volume history NAME` lists their copies.",
-    )
+    raise orphaned_point_error(stack.id, point_id)
 
 
 def _point_of(snapshot: Snapshot, stack: Stack, number: int) -> RestorePoint:

@@ -9,6 +9,7 @@ from pyswarm.manager.core.releases.history import (
     require_stack,
     status_of,
 )
+from pyswarm.manager.core.releases.restore_points import one_time_steps
 from pyswarm.manager.core.releases.submission import Draft, draft_deploy
 from pyswarm.manager.core.releases.transitions import Context
 from pyswarm.proto.errors import FailedPrecondition, Option, Remedy
@@ -47,14 +48,18 @@ def draft_promotion(context: Context, name: str, source: Release, *, reverts_han
     # A service that the source lacks, or whose images are the same, stays as it runs, with any changes by hand.
     promoted = [_with_images_of(spec, sources[key]) if key in sources else spec for key, spec in specs.items()]
     deployed = {service.spec.name: service.spec for service in snapshot.services_of_stack(name)}
-    promoted = [spec for spec in promoted if spec.name in deployed]
     same = {
         spec.name
         for spec in promoted
-        if has_same_images(spec, deployed[spec.name]) and spec == specs[spec.name.removeprefix(f"{name}_")]
+        if spec.name in deployed
+        and has_same_images(spec, deployed[spec.name])
+        and spec == specs[spec.name.removeprefix(f"{name}_")]
     }
     same |= {spec.name for key, spec in specs.items() if key not in sources and spec.name in deployed}
-    changed = [spec for spec in promoted if spec.name not in same]
+
+    # A rollback with data removes the steps whose work it has taken back, and the new version needs that work.
+    steps = one_time_steps(promoted) & {spec.name for key, spec in specs.items() if key in sources}
+    changed = [spec for spec in promoted if spec.name not in same and (spec.name in deployed or spec.name in steps)]
 
     options = ReleaseOptions(
         policy=ReleasePolicy.UNDO.value,

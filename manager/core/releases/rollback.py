@@ -4,6 +4,7 @@ from collections.abc import Collection, Sequence
 
 from msgspec.structs import replace
 
+from pyswarm.common.rules.releases import data_advice
 from pyswarm.common.specs.start_dependencies import awaited_steps
 from pyswarm.manager.core.operations.cluster_images import lost_images
 from pyswarm.manager.core.operations.secret_rotation import base_name
@@ -31,6 +32,7 @@ from pyswarm.proto.model.releases import (
     DataWork,
     Release,
     Rollout,
+    Stack,
 )
 from pyswarm.proto.model.spec import ServiceSpec
 
@@ -43,12 +45,7 @@ def draft_rollback(
     stack = require_stack(snapshot, name)
     check_stores_releases(snapshot, name)
     if not (number := number or rollback_target(snapshot, stack)):
-        has_restored = any(status.restored_release and status.stage for status in stack.history)
-        others_text = "undone deploys and those taken back with their data" if has_restored else "undone deploys"
-        raise FailedPrecondition(
-            f"stack {name} was deployed only once, apart from {others_text}: there is nothing to roll back to",
-            remedy="To change the stack, correct its file and deploy it again.",
-        )
+        raise _no_target_error(stack)
     target = require_release(snapshot, name, number)
     others = [
         release for release in releases_of(snapshot, name) if release.number > number or release.number == stack.current
@@ -99,3 +96,15 @@ def _image_warnings(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> list[st
         f"the cluster has lost that release's image {image}, so its tasks start only on a node that still has it cached"
         for image in lost_images(snapshot, specs)
     ]
+
+
+def _no_target_error(stack: Stack) -> FailedPrecondition:
+    has_restored = any(status.restored_release and status.stage for status in stack.history)
+    others_text = "undone deploys and those taken back with their data" if has_restored else "undone deploys"
+
+    has_failed = bool(stack.history) and stack.history[-1].failure is not None
+    advice = data_advice(stack.id, stack.history[-1]) if has_failed else ""
+    return FailedPrecondition(
+        f"stack {stack.id} was deployed only once, apart from {others_text}: there is nothing to roll back to",
+        remedy=f"To change the stack, correct its file and deploy it again.\n{advice}".rstrip(),
+    )

@@ -22,6 +22,7 @@ from pyswarm.proto.model.objects import ClusterImage, UpdateStatus
 from pyswarm.proto.model.releases import ReleaseStatus
 from pyswarm.proto.model.spec import Mount, ReplicatedMode, ServiceMode, ServiceSpec
 from pyswarm.proto.model.states import MountType, UpdateState
+from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.v1 import control_pb2, types_pb2
 from pyswarm.proto.v1 import releases_pb2 as pb
 
@@ -100,6 +101,24 @@ async def test_a_lock_refuses_every_interface_and_lets_only_its_holder_repair(ap
     api.act_as(OPERATOR)
     await releases_of(api).UnlockStack(pb.UnlockStackRequest(stack="shop"), None)
     await api.deploy("shop", fixed)
+
+
+async def test_a_viewers_diff_says_that_hidden_values_have_changed(api: AccessApi) -> None:
+    for statement in ("create table", "drop column"):
+        await api.deploy("shop", with_container(web(), args=(statement,)))
+
+    api.act_as(replace(SHOP_OPERATOR, role=UserRole.VIEWER))
+    diff = await releases_of(api).DiffReleases(pb.DiffReleasesRequest(stack="shop", old=3, new=4), None)
+    assert [(each.name, list(each.differences)) for each in diff.objects] == [
+        ("shop_web", ["values that are hidden from you: changed"])
+    ]
+
+
+async def test_the_point_of_a_removed_stack_is_refused_with_the_way_to_its_volumes(api: AccessApi) -> None:
+    request = control_pb2.RollbackStackRequest(name="gone", with_data=True, point_id="p1")
+    with pytest.raises(NotFound) as refusal:
+        await api.control.PlanRollbackStack(request, None)
+    assert "pyswarm volume history" in refusal.value.remedy
 
 
 async def test_the_up_of_the_previous_release_is_refused_before_it_changes_anything(api: AccessApi) -> None:

@@ -1,6 +1,7 @@
 """A release takes a restore point, a rollback returns to it, and a failed conversion is undone by itself."""
 
 import pytest
+from lib.managers.features import FEATURES
 from lib.worlds.point_world import PointWorld
 from lib.worlds.release_world import project, with_container
 from msgspec.structs import replace
@@ -11,10 +12,14 @@ from pyswarm.common.specs.storage.restore_points import POINT_LABEL
 from pyswarm.manager.api.access.checks import authorize, check_may_manage_copies
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.access.scope import Scope
+from pyswarm.manager.api.explain.stacks import explain_stack
 from pyswarm.manager.core.operations.stacks import remove_stack
 from pyswarm.manager.core.ownership.volume_owners import record_owners
 from pyswarm.manager.core.releases.operator_requests import abort_release
+from pyswarm.manager.core.releases.promotion import draft_promotion
 from pyswarm.manager.core.releases.restore_points import predict_point
+from pyswarm.manager.core.releases.submission import Author, submit
+from pyswarm.manager.core.releases.transitions import Context
 from pyswarm.manager.core.volumes.records import record_for
 from pyswarm.manager.features.restore_points.new_volumes import start_copies
 from pyswarm.manager.features.volumes.api.volumes import plan_restore, visible_operation
@@ -27,7 +32,7 @@ from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.formats import PREVIOUS_FORMAT
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, PermissionDenied
 from pyswarm.proto.model.conditions import DISK_LOW, NodeCondition
-from pyswarm.proto.model.releases import Release, Rollout
+from pyswarm.proto.model.releases import Release, Rollout, Stack
 from pyswarm.proto.model.spec import Mount, RestartPolicy
 from pyswarm.proto.model.states import FailureAction, MountType, RestartCondition
 from pyswarm.proto.model.users import UserRole
@@ -191,6 +196,33 @@ def test_a_migration_that_was_taken_back_runs_again_with_the_next_deploy(world):
     roll_back(world)
     assert world.snapshot.service_by_name("shop_migrate") is None
     assert "shop_migrate" in migrate(world).completed_services
+
+
+def test_a_migration_that_was_taken_back_runs_again_with_the_next_promotion(world):
+    migrate(world)
+    roll_back(world)
+
+    specs = tuple(replace(spec, name=spec.name.replace("shop", "staging")) for spec in shop(db=1, migrate=3, web=3))
+    source = Release("staging/1", stack="staging", number=1, services=specs)
+    world.apply([Create(Stack("staging", history=world.stack.history[:1], current=1)), Create(source)])
+    context = Context(world.snapshot, now=world.clock.now(), new_id=world.new_id, hooks=FEATURES)
+    draft = draft_promotion(context, "shop", source, reverts_hand_changes=False)
+    world.apply(submit(context, draft, Author("root")).plan.changes)
+
+    status = world.finish()
+    assert (status.phase, status.completed_services) == ("succeeded", ("shop_migrate",))
+    assert world.service("shop_migrate").spec.task_template.container_spec.image == "migrate:3"
+
+
+def test_a_migration_that_breaks_both_versions_is_answered_with_the_rollback_that_works(world):
+    world.broken |= {"web:1"}
+    assert migrate(world, web="bad").phase == "failed"
+
+    remedies = " ".join(explain_stack(world.snapshot, world.stack, now=world.clock.now()).remedies)
+    assert ("rollback --with-data shop" in remedies, "rollback shop" in remedies) == (True, False)
+    with pytest.raises(FailedPrecondition, match="nothing to roll back to") as refusal:
+        world.roll_back()
+    assert "rollback --with-data shop" in refusal.value.remedy
 
 
 def test_the_data_of_a_failed_migration_comes_back_although_its_release_was_undone(world):
