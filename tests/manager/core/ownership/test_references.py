@@ -197,7 +197,7 @@ VolumeCopy: node_id node_name reason device_id
 VolumeHome: node_id hostname writer_id host_paths
 VolumeOperation: copy_node_id source_node_id destination_node_id target error remedy reason label images
 VolumeOperation: former_images former_task_ids labels
-VolumeOwner: stack service_id guests
+VolumeOwner: stack service_id guests last_images
 VolumeSnapshot: label
 VolumeSpec: driver options labels
 """
