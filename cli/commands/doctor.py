@@ -18,10 +18,10 @@ from pyswarm.cli.doctor.backup_findings import (
     target_findings,
 )
 from pyswarm.cli.doctor.cluster_findings import connectivity_findings, node_findings
-from pyswarm.cli.doctor.facts import Finding
 from pyswarm.cli.doctor.machine_findings import apparmor_findings, machine_findings
 from pyswarm.cli.doctor.redundancy_findings import redundancy_findings
 from pyswarm.cli.failure import EXIT_FAILURE
+from pyswarm.cli.library.path_checks.facts import Finding
 from pyswarm.cli.settings import Settings
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.node.addresses import with_port

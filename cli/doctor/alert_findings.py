@@ -3,7 +3,8 @@
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from pyswarm.cli.doctor.facts import Facts, Finding
+from pyswarm.cli.doctor.facts import Facts
+from pyswarm.cli.library.path_checks.facts import Finding
 from pyswarm.cli.view.cluster.alerts import delivery_problem, next_step
 from pyswarm.common.validation.route_inheritance import inheritance_warnings
 from pyswarm.proto.v1.alerts_pb2 import AlertStatus

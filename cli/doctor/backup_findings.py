@@ -2,7 +2,8 @@
 
 from collections.abc import Iterator, Sequence
 
-from pyswarm.cli.doctor.facts import Finding, Pool
+from pyswarm.cli.doctor.facts import Pool
+from pyswarm.cli.library.path_checks.facts import Finding
 from pyswarm.cli.view.volumes.backup_problems import BackupOverview
 from pyswarm.cli.view.volumes.retained_copies import copies_notice
 from pyswarm.common.specs.storage.backup_labels import OFF

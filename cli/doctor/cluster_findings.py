@@ -2,9 +2,10 @@
 
 from collections.abc import Iterable, Iterator
 
-from pyswarm.cli.doctor.facts import Facts, Finding, Level, ManagerProbe, Node, Reply
+from pyswarm.cli.doctor.facts import Facts, ManagerProbe, Node, Reply
 from pyswarm.cli.doctor.machine_findings import kernel_remedy
-from pyswarm.cli.doctor.path_findings import checked_peers, path_findings
+from pyswarm.cli.library.path_checks.facts import Finding, Level
+from pyswarm.cli.library.path_checks.path_findings import checked_peers, path_findings
 from pyswarm.cli.view.cluster.unreachable_managers import readdress_command
 from pyswarm.common.rules.silent_nodes import SILENT_REMEDY
 from pyswarm.common.values.network_address import unmapped_address

@@ -1,11 +1,12 @@
-"""Records for `doctor`: raw observations, and the Finding that a check produces (pure). None means unknown."""
+"""Records for `doctor`: raw observations (pure). None means unknown."""
 
 from collections.abc import Mapping, Sequence
 from enum import Enum, auto
-from typing import Literal, NamedTuple
+from typing import NamedTuple
 
 from msgspec import Struct
 
+from pyswarm.cli.library.path_checks.facts import MovedManager, PathFacts
 from pyswarm.cli.view.volumes.backup_problems import BackupOverview
 from pyswarm.common.rules.storage.pool_space import PoolUsage
 from pyswarm.proto.errors import Problem
@@ -14,18 +15,6 @@ from pyswarm.proto.model.node_loss import NodeLossReport
 from pyswarm.proto.model.routes import Route
 from pyswarm.proto.v1.alerts_pb2 import ListAlertsResponse
 from pyswarm.proto.v1.notifications_pb2 import Destination
-from pyswarm.proto.v1.path_checks_pb2 import CheckPathsResponse
-
-Level = Literal["ok", "note", "warning", "error"]
-
-
-class Finding(NamedTuple):
-    """`check` is a stable name for scripts. Errors break the node, warnings may, and notes are informational."""
-
-    check: str
-    level: Level
-    message: str
-    remedy: str = ""
 
 
 class Disk(Struct, frozen=True):
@@ -124,21 +113,6 @@ class ManagerProbe(Struct, frozen=True, kw_only=True):
     full_udp: Reply | None = None
     ahead_seconds: float | None = None
     is_certificate_valid: bool | None = None
-
-
-class PathFacts(NamedTuple):
-    """The leader's check of the ports between this node and others, and this machine's IPv4 addresses."""
-
-    response: CheckPathsResponse
-    local_addresses: frozenset[str]
-
-
-class MovedManager(NamedTuple):
-    """A manager that answers at `working`, and not at the address that it advertises. Both are HOST:PORT."""
-
-    node_id: str
-    advertised: str
-    working: str
 
 
 class StoredNodeStatus(Struct, frozen=True, kw_only=True):

@@ -3,7 +3,8 @@
 from collections.abc import Iterable, Iterator
 from itertools import takewhile
 
-from pyswarm.cli.doctor.facts import AppArmorFacts, Disk, Facts, Finding, Level, Machine
+from pyswarm.cli.doctor.facts import AppArmorFacts, Disk, Facts, Machine
+from pyswarm.cli.library.path_checks.facts import Finding, Level
 from pyswarm.common.values.system_packages import install_advice
 from pyswarm.proto.errors import DISK_FULL_REMEDY
 from pyswarm.proto.model.confinement import DEFAULT_APPARMOR_PROFILE

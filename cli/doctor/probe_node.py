@@ -18,11 +18,12 @@ from pyswarm.cli.client.networking.routes import RoutesClient
 from pyswarm.cli.client.nodes.node_loss import single_points
 from pyswarm.cli.client.storage.backup_overview import read_backup_overview
 from pyswarm.cli.doctor.conditions import list_nodes, other_nodes_conditions, probe_node
-from pyswarm.cli.doctor.facts import AppArmorFacts, Facts, ManagerProbe, MovedManager, Node, Pool, StoredNodeStatus
-from pyswarm.cli.doctor.moved_managers import probe_moved_managers
+from pyswarm.cli.doctor.facts import AppArmorFacts, Facts, ManagerProbe, Node, Pool, StoredNodeStatus
 from pyswarm.cli.doctor.probe_machine import probe_machine
 from pyswarm.cli.doctor.probe_manager import RESPONSE_TIMEOUT_SECONDS, probe_manager
-from pyswarm.cli.doctor.probe_paths import probe_paths
+from pyswarm.cli.library.path_checks.facts import MovedManager
+from pyswarm.cli.library.path_checks.moved_managers import probe_moved_managers
+from pyswarm.cli.library.path_checks.probe_paths import probe_paths
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.cli.view.volumes.backup_problems import BackupOverview

@@ -6,7 +6,7 @@ They are notes, because a cluster may have them on purpose. A standby that could
 from collections.abc import Iterator
 from typing import Final
 
-from pyswarm.cli.doctor.facts import Finding
+from pyswarm.cli.library.path_checks.facts import Finding
 from pyswarm.cli.view.cluster.node_loss import NO_SINGLE_POINT, loss_summary, unchecked_text
 from pyswarm.common.printable import escape_line
 from pyswarm.proto.errors import Problem

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from pyswarm.agent_runtime.container.user_namespaces import UserNamespaceSupport
 from pyswarm.agent_runtime.kernel import mounts
-from pyswarm.cli.doctor.facts import Finding, Machine
+from pyswarm.cli.doctor.facts import Machine
 from pyswarm.cli.doctor.machine_findings import (
     NEWER_KERNEL_REMEDY,
     cgroup_findings,
@@ -21,6 +21,7 @@ from pyswarm.cli.doctor.machine_findings import (
     selinux_findings,
 )
 from pyswarm.cli.doctor.probe_machine import probe_machine
+from pyswarm.cli.library.path_checks.facts import Finding
 from pyswarm.common.values.system_packages import DRBD_MODULE_ADVICE
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.network.node.kernel_probe import MissingSupport, missing_support

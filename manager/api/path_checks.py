@@ -1,7 +1,7 @@
 """The PathChecks service: have the caller's agent and a few others probe each other, and return what they saw.
 
 Runs on the leader and stores nothing. The agents' side is worker/network/datapath/path_check.py, and
-cli/doctor/path_findings.py draws the conclusions.
+cli/library/path_checks/path_findings.py draws the conclusions.
 """
 
 import asyncio

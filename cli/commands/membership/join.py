@@ -24,12 +24,12 @@ from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.membership.if_needed import check_connected, check_existing_node, is_option_set
 from pyswarm.cli.commands.shared import address_options, echo_stderr, echo_warnings
 from pyswarm.cli.contexts.labs import refuse_joining_lab
-from pyswarm.cli.doctor.moved_managers import probe_moved_managers
-from pyswarm.cli.doctor.path_findings import path_findings
-from pyswarm.cli.doctor.probe_paths import probe_paths
 from pyswarm.cli.flags.labels import parse_labels
 from pyswarm.cli.flags.types import AVAILABILITY, TIMEOUT
 from pyswarm.cli.input_files import decode_token, read_bytes
+from pyswarm.cli.library.path_checks.moved_managers import probe_moved_managers
+from pyswarm.cli.library.path_checks.path_findings import path_findings
+from pyswarm.cli.library.path_checks.probe_paths import probe_paths
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.cluster.membership import joined
 from pyswarm.common.node.addresses import (

@@ -18,8 +18,8 @@ from pyswarm.cli.client.local.local_only import own_node_record
 from pyswarm.cli.client.local.supervisor import ask
 from pyswarm.cli.commands.membership.join import path_warnings
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
-from pyswarm.cli.doctor.moved_managers import probe_moved_managers
-from pyswarm.cli.doctor.path_findings import path_findings
+from pyswarm.cli.library.path_checks.moved_managers import probe_moved_managers
+from pyswarm.cli.library.path_checks.path_findings import path_findings
 from pyswarm.cli.settings import Settings
 from pyswarm.common.node.addresses import with_port
 from pyswarm.common.node.advertising import direct_manager_addresses, resolve

@@ -5,9 +5,10 @@ from pathlib import Path
 import pytest
 from lib.fakes.fake_apparmor import FakeAppArmor
 
-from pyswarm.cli.doctor.facts import AppArmorFacts, Finding
+from pyswarm.cli.doctor.facts import AppArmorFacts
 from pyswarm.cli.doctor.machine_findings import apparmor_findings
 from pyswarm.cli.doctor.probe_node import probe_apparmor
+from pyswarm.cli.library.path_checks.facts import Finding
 from pyswarm.cli.settings import Settings
 from pyswarm.common.node.probes.apparmor import HostAppArmor
 from pyswarm.proto.paths import NodePaths

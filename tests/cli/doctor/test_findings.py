@@ -6,8 +6,9 @@ import pytest
 from msgspec.structs import replace
 
 from pyswarm.cli.doctor.cluster_findings import connectivity_findings, node_findings
-from pyswarm.cli.doctor.facts import Chain, Disk, Facts, Finding, Machine, ManagerProbe, Node, Reply, StoredNodeStatus
+from pyswarm.cli.doctor.facts import Chain, Disk, Facts, Machine, ManagerProbe, Node, Reply, StoredNodeStatus
 from pyswarm.cli.doctor.machine_findings import FEATURES, machine_findings
+from pyswarm.cli.library.path_checks.facts import Finding
 from pyswarm.proto.errors import Problem
 
 DISK = Disk("/var/lib/pyswarm", "ext4", free_bytes=10 * 1024**3)

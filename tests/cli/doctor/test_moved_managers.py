@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from pyswarm.cli.doctor import moved_managers
-from pyswarm.cli.doctor.facts import MovedManager
-from pyswarm.cli.doctor.path_findings import path_findings
+from pyswarm.cli.library.path_checks import moved_managers
+from pyswarm.cli.library.path_checks.facts import MovedManager
+from pyswarm.cli.library.path_checks.path_findings import path_findings
 from pyswarm.common.node.node_record import ManagerAddress, NodeRecord
 
 OLD, NEW, PRIVATE = "192.88.99.1:2377", "192.88.99.2:2377", "10.0.0.1:2377"

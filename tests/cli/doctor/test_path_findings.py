@@ -2,8 +2,8 @@
 
 import pytest
 
-from pyswarm.cli.doctor.facts import Finding, PathFacts
-from pyswarm.cli.doctor.path_findings import path_findings
+from pyswarm.cli.library.path_checks.facts import Finding, PathFacts
+from pyswarm.cli.library.path_checks.path_findings import path_findings
 from pyswarm.proto.v1 import path_checks_pb2 as pb
 
 PUBLIC, OTHER_PUBLIC = "192.88.99.1", "192.88.99.2"

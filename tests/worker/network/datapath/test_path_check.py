@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 from lib.network.machine import Machine
 
-from pyswarm.cli.doctor.facts import PathFacts
-from pyswarm.cli.doctor.path_findings import path_findings
+from pyswarm.cli.library.path_checks.facts import PathFacts
+from pyswarm.cli.library.path_checks.path_findings import path_findings
 from pyswarm.proto.v1 import path_checks_pb2 as pb
 from pyswarm.worker.network.datapath.path_check import check_paths
 

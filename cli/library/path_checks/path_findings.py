@@ -6,7 +6,7 @@ None is an error: a cluster may never use the port. Once it does, the nodes' own
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
-from pyswarm.cli.doctor.facts import Finding, MovedManager, PathFacts
+from pyswarm.cli.library.path_checks.facts import Finding, MovedManager, PathFacts
 from pyswarm.common.rules.network.path_checks import caller_seen_by
 from pyswarm.common.rules.network.path_encryption import is_public_path
 from pyswarm.common.values.hosts import is_dns_name, without_port

@@ -7,7 +7,7 @@ path_findings.py reports it.
 import asyncio
 from collections.abc import Mapping
 
-from pyswarm.cli.doctor.facts import MovedManager
+from pyswarm.cli.library.path_checks.facts import MovedManager
 from pyswarm.common.node.node_record import NodeRecord
 from pyswarm.common.rpc.manager_identity import manager_id_at
 from pyswarm.common.values.hosts import is_dns_name, without_port

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from pyswarm.cli.doctor.facts import PathFacts
+from pyswarm.cli.library.path_checks.facts import PathFacts
 from pyswarm.common.node.addresses import machine_addresses
 from pyswarm.common.rpc.client import open_channel
 from pyswarm.common.rpc.tls import channel_credentials
