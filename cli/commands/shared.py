@@ -8,6 +8,7 @@ from types import MappingProxyType
 from typing import Any, TypeVar
 
 import click
+from click.core import ParameterSource
 
 from pyswarm.cli.client.run import run_with
 from pyswarm.cli.command_classes import all_of
@@ -241,3 +242,8 @@ def echo_each_failure(failures: Sequence[SwarmError]) -> None:
         echo_stderr(error_text(error))
     if failures:
         raise failures[-1]
+
+
+def is_option_set(option: str) -> bool:
+    """Whether the user passed the option. False if the command has no such option."""
+    return click.get_current_context().get_parameter_source(option) not in (None, ParameterSource.DEFAULT)

@@ -1,46 +1,29 @@
 """`pyswarm init`: make this node the first manager of a new cluster."""
 
-import asyncio
 from typing import Any
 
 import click
-from msgspec.structs import replace
 
-from pyswarm.cli.client.control import connect
-from pyswarm.cli.client.local.daemon import ensure_running
 from pyswarm.cli.client.local.local_only import own_node_record, require_local_node
-from pyswarm.cli.client.local.supervisor import ask
 from pyswarm.cli.client.nodes.join import (
-    REPLY_TIMEOUT_SECONDS,
-    is_node_already,
     node_addresses,
 )
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import OTHER_OPTIONS, Command, option_group
 from pyswarm.cli.commands import pass_settings
-from pyswarm.cli.commands.membership.if_needed import check_existing_node, check_flags_match, is_option_set
-from pyswarm.cli.commands.shared import address_options, echo_stderr
+from pyswarm.cli.commands.shared import address_options, is_option_set
 from pyswarm.cli.flags.ca import external_ca_option
 from pyswarm.cli.flags.labels import parse_labels
 from pyswarm.cli.flags.types import AVAILABILITY, DURATION
+from pyswarm.cli.library.membership.init import init_cluster
+from pyswarm.cli.library.membership.recovery import check_same_listen_address, check_same_ports, recover_cluster
 from pyswarm.cli.settings import Settings
-from pyswarm.cli.transport.stubs import service_stub
-from pyswarm.cli.view.cluster.membership import how_to_unlock, initialized, only_manager, stranded_volumes_text
-from pyswarm.common.clients.ca_status import external_ca_warnings
-from pyswarm.common.clients.recovery import QUORUM_TIMEOUT_SECONDS, recovery_refusal
-from pyswarm.common.heartbeat_timing import FIRST_SESSION_SECONDS
-from pyswarm.common.node.addresses import listen_address, with_port
-from pyswarm.common.node.advertising import advertise_options, is_assigned
+from pyswarm.common.node.addresses import listen_address
+from pyswarm.common.node.advertising import advertise_options
 from pyswarm.common.node.data_path_options import data_path_address, network_settings
 from pyswarm.common.node.manager_ports import split_port_flags
-from pyswarm.common.validation.specs import validate_cluster_spec
-from pyswarm.common.values.network_address import is_public_ipv4
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Locked, SwarmError, Unavailable
-from pyswarm.proto.model.networks import DEFAULT_DATA_PATH_PORT
-from pyswarm.proto.model.spec import ClusterSpec
+from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.states import Availability
-from pyswarm.proto.ports import API_PORT
-from pyswarm.proto.v1 import control_pb2
 
 _POSITIVE = click.IntRange(min=1)
 
@@ -143,8 +126,8 @@ def init(
         # The node keeps its address unless another one is given.
         address = advertise_options(advertise_addr, addresses) if advertise_addr else {"advertise_addr": ""}
         if is_option_set("listen_addr"):
-            _check_same_listen_address(settings, listen_address(listen_addr, addresses))
-        _check_same_ports(settings, ports)
+            check_same_listen_address(settings, listen_address(listen_addr, addresses))
+        check_same_ports(settings, ports)
         cluster_settings = {
             "autolock": ("autolock", autolock),
             "cert_expiry": ("node_cert_expiry_seconds", cert_expiry),
@@ -153,7 +136,7 @@ def init(
         }
         changes = dict(change for option, change in cluster_settings.items() if is_option_set(option))
         new_availability = availability if is_option_set("availability") else None
-        run(_force_new_cluster(settings, {**address, **data_path}, changes, new_availability))
+        run(recover_cluster(settings, {**address, **data_path}, changes, new_availability))
         return
     # On a repeated init, do not detect the address again: running containers may have added addresses.
     is_repeated = if_needed and own_node_record(settings) is not None
@@ -169,7 +152,7 @@ def init(
 
         newer_options |= new_ca_options(ca_cert, ca_key, external_ca)
     run(
-        _init(
+        init_cluster(
             settings,
             if_needed=if_needed,
             is_quiet=quiet,
@@ -186,125 +169,3 @@ def init(
             **networks,
         )
     )
-
-
-async def _init(settings: Settings, *, if_needed: bool, is_quiet: bool, **options: Any) -> None:
-    await ensure_running(settings)
-    try:
-        reply = await ask(settings, "init", timeout_seconds=REPLY_TIMEOUT_SECONDS, say=echo_stderr, **options)
-    except FailedPrecondition as error:
-        if not (if_needed and is_node_already(error)):
-            raise
-        node_id = await _check_existing_manager(settings, options)
-        click.echo(node_id if is_quiet else f"This node ({node_id}) is already a manager of a swarm.")
-        return
-    async with connect(Settings(settings.paths)) as client:
-        root_ca = (await client.cluster()).root_ca
-        key = await client.unlock_key()
-        # Init succeeds with one working external CA, so warn now if another one is misconfigured.
-        warnings = await external_ca_warnings(client.channel) if len(root_ca.external_cas) > 1 else []
-    node_id = reply["node_id"]
-    remote = with_port(options.get("advertise_name") or options["advertise_addr"], options.get("port", API_PORT))
-    click.echo(node_id if is_quiet else initialized(node_id, root_ca.join_tokens.worker, remote))
-    if not is_quiet and is_public_ipv4(address := options["advertise_addr"]) and not is_assigned(address):
-        echo_stderr("On machines that are behind NAT like this one, add `--advertise-addr PUBLIC_ADDRESS` to `join`.")
-    if key is not None:
-        click.echo(f"\n{how_to_unlock(key)}")
-    for warning in warnings:
-        echo_stderr(f"Warning: {warning}")
-
-
-async def _check_existing_manager(settings: Settings, options: dict[str, Any]) -> str:
-    """Return this node's id once its manager responds. Raises FailedPrecondition if it differs from the request.
-
-    Only the cluster settings that are fixed at creation are compared: administrators may have changed the others.
-    """
-    node = check_existing_node(settings, options)
-    if not node.is_manager:
-        raise FailedPrecondition(
-            "This node is already part of a cluster, as a worker.", remedy='Use "pyswarm leave" to leave it first.'
-        )
-    now = asyncio.get_running_loop().time
-    deadline = now() + FIRST_SESSION_SECONDS
-    while True:
-        try:
-            async with connect(Settings(settings.paths)) as client:
-                spec = (await client.cluster(with_tokens=False)).spec
-            break
-        except Locked:
-            echo_stderr("This manager is locked: the cluster's settings were not compared.")
-            return node.node_id
-        except Unavailable:
-            # After a boot, this command may run before the manager and its peers are up.
-            if now() >= deadline:
-                raise
-            await asyncio.sleep(1.0)
-    if port := options.get("data_path_port"):
-        check_flags_match({"data-path-port": (spec.data_path_port or DEFAULT_DATA_PATH_PORT, port)})
-    return node.node_id
-
-
-def _check_same_listen_address(settings: Settings, address: str) -> None:
-    record = own_node_record(settings)
-    if record is not None and record.listen_addr != address:
-        raise InvalidArgument(
-            f"--listen-addr cannot be changed with --force-new-cluster: this node listens on {record.listen_addr}",
-            remedy="Remove the flag.",
-        )
-
-
-def _check_same_ports(settings: Settings, ports: dict[str, int]) -> None:
-    record = own_node_record(settings) if ports else None
-    if record is not None and any(getattr(record, name) != port for name, port in ports.items()):
-        raise InvalidArgument(
-            "the ports cannot be changed with --force-new-cluster: "
-            f"this manager uses {record.port}, and {record.raft_port} for Raft",
-            remedy="Leave them out. Afterwards, `pyswarm node update --advertise-addr :PORT self` changes them.",
-        )
-
-
-async def _force_new_cluster(
-    settings: Settings, addresses: dict[str, Any], changes: dict[str, Any], availability: Availability | None
-) -> None:
-    """Recover from quorum loss. `changes` to the cluster's spec are validated first, and written after recovery."""
-    validate_cluster_spec(ClusterSpec(**changes))
-    await ensure_running(settings)
-    await _check_quorum_is_lost(settings)
-    reply = await ask(
-        settings, "force-new-cluster", timeout_seconds=REPLY_TIMEOUT_SECONDS, say=echo_stderr, **addresses
-    )
-    click.echo(only_manager(reply["node_id"], reply["removed"]) + stranded_volumes_text(reply.get("stranded", ())))
-    if not changes and availability is None:
-        return
-    try:
-        await _apply_after_recovery(Settings(settings.paths), reply["node_id"], changes, availability)
-    except SwarmError as error:
-        raise Unavailable(
-            f"the cluster is recovered, but its new settings were not all applied: {error.message}",
-            remedy="Set them with `pyswarm update` and `pyswarm node update`.",
-        ) from error
-
-
-async def _apply_after_recovery(
-    settings: Settings, node_id: str, changes: dict[str, Any], availability: Availability | None
-) -> None:
-    """Apply the new settings. Version 0 skips the version check, as the new leader is still updating both objects."""
-    async with connect(settings) as client:
-        cluster = await client.cluster(with_tokens=False)
-        await client.update_cluster(replace(cluster, version=0), replace(cluster.spec, **changes))
-        if changes.get("autolock") and (key := await client.unlock_key()) is not None:
-            click.echo(f"\n{how_to_unlock(key)}")
-        if availability is not None:
-            node = await client.node(node_id)
-            await client.update_node(replace(node, version=0), replace(node.spec, availability=availability))
-
-
-async def _check_quorum_is_lost(settings: Settings) -> None:
-    try:
-        async with asyncio.timeout(QUORUM_TIMEOUT_SECONDS), connect(Settings(settings.paths)) as client:
-            control = service_stub(client.channel, control_pb2, "Control")
-            refusal = await recovery_refusal(control, program="pyswarm", allow_sole_manager=False)
-    except (SwarmError, TimeoutError):
-        return
-    if refusal:
-        raise refusal

@@ -1,27 +1,17 @@
 """`pyswarm leave`: leave the cluster and delete its local state, optionally after draining this node."""
 
-from collections.abc import Sequence
-
 import click
 
-from pyswarm.cli.client.local.local_only import own_node_record, require_inside_node, require_local_node
-from pyswarm.cli.client.local.local_socket import is_closed_to_user, is_served
-from pyswarm.cli.client.local.node_files import node_file_reader
+from pyswarm.cli.client.local.local_only import require_inside_node, require_local_node
 from pyswarm.cli.client.local.supervisor import ask
-from pyswarm.cli.client.nodes.drain import drain, drain_volumes
 from pyswarm.cli.client.nodes.join import REPLY_TIMEOUT_SECONDS
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.flags.types import TIMEOUT
+from pyswarm.cli.library.membership.leave import _local_volume_warnings, _prepare
 from pyswarm.cli.settings import Settings
-from pyswarm.common.clients.pool_volumes import active_pool_volumes, check_may_leave
-from pyswarm.common.node.data_root import has_pool_files
-from pyswarm.common.node.kept_volumes import read_kept_volumes
-from pyswarm.common.sudo import sudo_remedy
-from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, SwarmError
-from pyswarm.proto.paths import NodePaths
 
 
 @click.command(cls=Command, help="Leave the cluster. Images and standalone containers are kept.")
@@ -51,61 +41,3 @@ def leave(settings: Settings, force: bool, drain: bool, drain_timeout: float | N
     reply = run(ask(settings, "leave", timeout_seconds=REPLY_TIMEOUT_SECONDS, say=echo_stderr, force=force))
     echo_warnings([*reply.get("warnings", ()), *volume_warnings])
     click.echo("Node left the swarm.")
-
-
-def _local_volume_warnings(paths: NodePaths) -> list[str]:
-    try:
-        services = read_kept_volumes(paths.kept_volumes_file, node_file_reader(paths))
-    except (OSError, SwarmError) as error:
-        return [f"failed to check which services' local volumes stay on this machine: {error}"]
-    return [
-        f"the local volume {volume} of service {service} stays on this machine, and its tasks may wait for it. "
-        f"On a manager, `pyswarm why {service}` lists the ways to continue."
-        for volume, service in sorted(services.items())
-        if service
-    ]
-
-
-async def _prepare(settings: Settings, seconds: float | None, *, drains: bool, force: bool) -> None:
-    """Drain the node if asked to. Without `force`, raise FailedPrecondition if cluster volumes stay on it.
-
-    Otherwise a failed drain is only a warning: a machine that is about to be terminated must leave regardless.
-    """
-    if not drains and not _may_have_volume_pool(settings.paths):
-        return
-    try:
-        # Do not drain a node that cannot leave.
-        await ask(settings, "status", timeout_seconds=REPLY_TIMEOUT_SECONDS)
-        node = own_node_record(settings)
-    except FailedPrecondition:
-        return  # the node record is damaged or belongs to another machine, which `leave` reports
-    if node is None or not node.managers or (node.is_manager and not force):
-        return
-    if drains and is_closed_to_user(settings.paths.certificates):
-        raise PermissionDenied("--drain needs this node's key, which only root can read", remedy=sudo_remedy())
-    volumes, failure = await _cluster_volumes(settings, force=force), ""
-    if drains:
-        echo_stderr("moving this node's tasks to other nodes")
-        failure = await drain(settings.paths, node, seconds=seconds, say=echo_stderr)
-    if drains and volumes:
-        volumes = await drain_volumes(settings.paths, node, volumes, stops_tasks=seconds is not None, say=echo_stderr)
-    if not force:
-        check_may_leave(volumes)
-    if volumes:
-        failure = f"the cluster loses the volumes {', '.join(volumes)}"
-    if failure:
-        echo_warnings([f"leaving without being drained: {failure}"])
-
-
-async def _cluster_volumes(settings: Settings, *, force: bool) -> Sequence[str]:
-    try:
-        return await active_pool_volumes(settings.paths) if _may_have_volume_pool(settings.paths) else ()
-    except FailedPrecondition as error:
-        if not force:
-            raise
-        echo_warnings([error.message])
-        return ()
-
-
-def _may_have_volume_pool(paths: NodePaths) -> bool:
-    return is_served(paths.runtime_socket) or has_pool_files(paths.runtime)

@@ -7,7 +7,6 @@ import sys
 
 import click
 
-from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.local.local_only import require_local_node
 from pyswarm.cli.client.local.supervisor import ask
 from pyswarm.cli.client.run import run
@@ -15,10 +14,10 @@ from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.input_files import decode_token
+from pyswarm.cli.library.membership.autolock import read_unlock_key
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.cluster.membership import how_to_unlock
 from pyswarm.common.pki.unlock_key import parse_unlock_key
-from pyswarm.proto.errors import FailedPrecondition
 
 UNLOCK_TIMEOUT_SECONDS = 90.0
 
@@ -50,23 +49,10 @@ def _is_terminal() -> bool:
 @click.option("-q", "--quiet", is_flag=True, help="Only display the key")
 @pass_settings
 def unlock_key(settings: Settings, rotate: bool, quiet: bool) -> None:
-    key = run(_unlock_key(settings, rotate=rotate))
+    key = run(read_unlock_key(settings, rotate=rotate))
     if quiet:
         click.echo(key)
         return
     if rotate:
         click.echo("Successfully rotated manager unlock key.\n")
     click.echo(how_to_unlock(key))
-
-
-async def _unlock_key(settings: Settings, *, rotate: bool) -> str:
-    async with connect(settings) as client:
-        if rotate:
-            cluster = await client.cluster(with_tokens=False)
-            await client.update_cluster(cluster, cluster.spec, rotate_unlock_key=True)
-        key = await client.unlock_key()
-    if key is None:
-        raise FailedPrecondition(
-            "no unlock key is set: the cluster is not autolocked", remedy="Turn it on with `pyswarm update --autolock`."
-        )
-    return key

@@ -14,7 +14,6 @@ from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.confirmation import confirm, is_typed_at_shell, yes_option
 from pyswarm.cli.commands.following import background_wait, run_and_follow
-from pyswarm.cli.commands.membership.readdress import AddressChange, close_ports, readdress
 from pyswarm.cli.commands.shared import (
     change_each,
     echo_each_failure,
@@ -24,6 +23,7 @@ from pyswarm.cli.commands.shared import (
 from pyswarm.cli.flags.labels import parse_labels
 from pyswarm.cli.flags.types import AVAILABILITY, ROLE, TIMEOUT
 from pyswarm.cli.flags.waiting import is_wait_requested, wait_options
+from pyswarm.cli.library.membership.readdress import AddressChange, close_ports, readdress
 from pyswarm.cli.library.nodes.changes import change_node, plan_change, remove_node, wait_for_role
 from pyswarm.cli.library.waits.tasks import wait_until_drained
 from pyswarm.cli.settings import Settings

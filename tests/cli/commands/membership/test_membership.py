@@ -22,7 +22,7 @@ from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.local.local_socket import is_served
 from pyswarm.cli.client.nodes import join as join_client
 from pyswarm.cli.commands.membership import join as join_command
-from pyswarm.cli.commands.membership import readdress
+from pyswarm.cli.library.membership import readdress
 from pyswarm.cli.library.path_checks.facts import PathFacts
 from pyswarm.common.node.addresses import (
     InterfaceAddress,

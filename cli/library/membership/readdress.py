@@ -16,8 +16,8 @@ from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.local.daemon import ensure_running
 from pyswarm.cli.client.local.local_only import own_node_record
 from pyswarm.cli.client.local.supervisor import ask
-from pyswarm.cli.commands.membership.join import path_warnings
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
+from pyswarm.cli.library.membership.join import path_warnings
 from pyswarm.cli.library.path_checks.moved_managers import probe_moved_managers
 from pyswarm.cli.library.path_checks.path_findings import path_findings
 from pyswarm.cli.settings import Settings

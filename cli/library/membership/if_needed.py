@@ -4,23 +4,16 @@ import asyncio
 from collections.abc import Mapping
 from typing import Any
 
-import click
-from click.core import ParameterSource
-
 from pyswarm.cli.client.local.local_only import own_node_record
 from pyswarm.cli.client.local.supervisor import ask
 from pyswarm.cli.client.nodes.join import REPLY_TIMEOUT_SECONDS
+from pyswarm.cli.commands.shared import is_option_set
 from pyswarm.cli.settings import Settings
 from pyswarm.common.node.addresses import with_port
 from pyswarm.common.node.node_record import NodeRecord
 from pyswarm.proto.errors import FailedPrecondition
 
 _MISMATCH_REMEDY = 'Pass the values that the node already has, or use "pyswarm leave" and start again.'
-
-
-def is_option_set(option: str) -> bool:
-    """Whether the user passed the option. False if the command has no such option."""
-    return click.get_current_context().get_parameter_source(option) not in (None, ParameterSource.DEFAULT)
 
 
 def check_existing_node(settings: Settings, options: Mapping[str, Any]) -> NodeRecord:
