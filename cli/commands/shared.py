@@ -244,6 +244,8 @@ def echo_each_failure(failures: Sequence[SwarmError]) -> None:
         raise failures[-1]
 
 
-def is_option_set(option: str) -> bool:
-    """Whether the user passed the option. False if the command has no such option."""
-    return click.get_current_context().get_parameter_source(option) not in (None, ParameterSource.DEFAULT)
+def given_options() -> frozenset[str]:
+    """Return the names of the running command's parameters that the user has passed."""
+    context = click.get_current_context()
+    defaults = (None, ParameterSource.DEFAULT)
+    return frozenset(name for name in context.params if context.get_parameter_source(name) not in defaults)

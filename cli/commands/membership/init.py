@@ -11,13 +11,14 @@ from pyswarm.cli.client.nodes.join import (
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import OTHER_OPTIONS, Command, option_group
 from pyswarm.cli.commands import pass_settings
-from pyswarm.cli.commands.shared import address_options, is_option_set
+from pyswarm.cli.commands.shared import address_options, echo_stderr, given_options
 from pyswarm.cli.flags.ca import external_ca_option
 from pyswarm.cli.flags.labels import parse_labels
 from pyswarm.cli.flags.types import AVAILABILITY, DURATION
-from pyswarm.cli.library.membership.init import init_cluster
+from pyswarm.cli.library.membership.init import ExistingManager, NewCluster, init_cluster
 from pyswarm.cli.library.membership.recovery import check_same_listen_address, check_same_ports, recover_cluster
 from pyswarm.cli.settings import Settings
+from pyswarm.cli.view.cluster.membership import how_to_unlock, initialized
 from pyswarm.common.node.addresses import listen_address
 from pyswarm.common.node.advertising import advertise_options
 from pyswarm.common.node.data_path_options import data_path_address, network_settings
@@ -125,7 +126,7 @@ def init(
             )
         # The node keeps its address unless another one is given.
         address = advertise_options(advertise_addr, addresses) if advertise_addr else {"advertise_addr": ""}
-        if is_option_set("listen_addr"):
+        if "listen_addr" in given_options():
             check_same_listen_address(settings, listen_address(listen_addr, addresses))
         check_same_ports(settings, ports)
         cluster_settings = {
@@ -134,9 +135,9 @@ def init(
             "dispatcher_heartbeat": ("heartbeat_period_seconds", dispatcher_heartbeat),
             "task_history_limit": ("task_history_retention_limit", task_history_limit),
         }
-        changes = dict(change for option, change in cluster_settings.items() if is_option_set(option))
-        new_availability = availability if is_option_set("availability") else None
-        run(recover_cluster(settings, {**address, **data_path}, changes, new_availability))
+        changes = dict(change for option, change in cluster_settings.items() if option in given_options())
+        new_availability = availability if "availability" in given_options() else None
+        run(recover_cluster(settings, {**address, **data_path}, changes, new_availability, report=click.echo))
         return
     # On a repeated init, do not detect the address again: running containers may have added addresses.
     is_repeated = if_needed and own_node_record(settings) is not None
@@ -151,11 +152,11 @@ def init(
         from pyswarm.cli.flags.ca_files import new_ca_options
 
         newer_options |= new_ca_options(ca_cert, ca_key, external_ca)
-    run(
+    result = run(
         init_cluster(
             settings,
             if_needed=if_needed,
-            is_quiet=quiet,
+            given=given_options(),
             **{name: value for name, value in newer_options.items() if value},
             **address,
             listen_addr=listen_address(listen_addr, addresses),
@@ -169,3 +170,17 @@ def init(
             **networks,
         )
     )
+    if isinstance(result, ExistingManager):
+        click.echo(result.node_id if quiet else f"This node ({result.node_id}) is already a manager of a swarm.")
+    else:
+        _echo_new_cluster(result, quiet=quiet)
+
+
+def _echo_new_cluster(cluster: NewCluster, *, quiet: bool) -> None:
+    click.echo(cluster.node_id if quiet else initialized(cluster.node_id, cluster.worker_token, cluster.remote))
+    if cluster.is_behind_nat and not quiet:
+        echo_stderr("On machines that are behind NAT like this one, add `--advertise-addr PUBLIC_ADDRESS` to `join`.")
+    if cluster.unlock_key is not None:
+        click.echo(f"\n{how_to_unlock(cluster.unlock_key)}")
+    for warning in cluster.warnings:
+        echo_stderr(f"Warning: {warning}")

@@ -12,7 +12,7 @@ from pyswarm.cli.client.nodes.join import (
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands import pass_settings
-from pyswarm.cli.commands.shared import address_options, echo_warnings, is_option_set
+from pyswarm.cli.commands.shared import address_options, echo_warnings, given_options
 from pyswarm.cli.contexts.labs import refuse_joining_lab
 from pyswarm.cli.flags.labels import parse_labels
 from pyswarm.cli.flags.types import AVAILABILITY, TIMEOUT
@@ -86,7 +86,7 @@ def join(
         raise click.BadParameter("must not be negative", param_hint="--wait")
     if docker_socket is not None and runtime != "docker":
         raise click.UsageError("--docker-socket requires --runtime docker.")
-    if runtime == "docker" and (advertise_addr or data_path_addr or is_option_set("listen_addr")):
+    if runtime == "docker" and (advertise_addr or data_path_addr or "listen_addr" in given_options()):
         raise click.UsageError(
             "--advertise-addr, --listen-addr and --data-path-addr do not apply to --runtime docker: "
             "other nodes use the address from which this one connects to the managers."
@@ -111,7 +111,9 @@ def join(
         **({"node_labels": parse_labels(label)} if label else {}),
         **({"engine_address": _engine_address(settings, docker_socket)} if runtime == "docker" else {}),
     }
-    click.echo(run(join_cluster(settings, managers, options, wait_seconds=wait, if_needed=if_needed)))
+    click.echo(
+        run(join_cluster(settings, managers, options, wait_seconds=wait, if_needed=if_needed, given=given_options()))
+    )
     if settings.is_lab_host:
         return  # the checks below would probe this machine's network instead of the host's
     if not data_path_addr:

@@ -3,14 +3,11 @@
 import click
 
 from pyswarm.cli.client.local.local_only import require_inside_node, require_local_node
-from pyswarm.cli.client.local.supervisor import ask
-from pyswarm.cli.client.nodes.join import REPLY_TIMEOUT_SECONDS
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands import pass_settings
-from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.flags.types import TIMEOUT
-from pyswarm.cli.library.membership.leave import _local_volume_warnings, _prepare
+from pyswarm.cli.library.membership.leave import leave_cluster
 from pyswarm.cli.settings import Settings
 
 
@@ -35,9 +32,5 @@ def leave(settings: Settings, force: bool, drain: bool, drain_timeout: float | N
     if drain:
         require_inside_node(settings, "--drain")
     require_local_node(settings)
-    if drain or not force:
-        run(_prepare(settings, drain_timeout, drains=drain, force=force))
-    volume_warnings = _local_volume_warnings(settings.paths)  # read them first: leaving deletes their record
-    reply = run(ask(settings, "leave", timeout_seconds=REPLY_TIMEOUT_SECONDS, say=echo_stderr, force=force))
-    echo_warnings([*reply.get("warnings", ()), *volume_warnings])
+    run(leave_cluster(settings, force=force, drains=drain, drain_seconds=drain_timeout))
     click.echo("Node left the swarm.")

@@ -1,13 +1,12 @@
 """`--if-needed` of `init` and `join`: check whether the node is already in the requested state."""
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any
 
 from pyswarm.cli.client.local.local_only import own_node_record
 from pyswarm.cli.client.local.supervisor import ask
 from pyswarm.cli.client.nodes.join import REPLY_TIMEOUT_SECONDS
-from pyswarm.cli.commands.shared import is_option_set
 from pyswarm.cli.settings import Settings
 from pyswarm.common.node.addresses import with_port
 from pyswarm.common.node.node_record import NodeRecord
@@ -16,14 +15,12 @@ from pyswarm.proto.errors import FailedPrecondition
 _MISMATCH_REMEDY = 'Pass the values that the node already has, or use "pyswarm leave" and start again.'
 
 
-def check_existing_node(settings: Settings, options: Mapping[str, Any]) -> NodeRecord:
-    """Return this node's record. Raises FailedPrecondition when it differs from a flag that was given."""
+def check_existing_node(settings: Settings, options: Mapping[str, Any], given: Collection[str]) -> NodeRecord:
+    """Return this node's record. Raises FailedPrecondition when it differs from an option that is in `given`."""
     node = own_node_record(settings)
     if node is None:
         raise FailedPrecondition("this node has just left its cluster", remedy="Run the command again.")
-    flags = {
-        name: options.get(name) for name in ("advertise_addr", "listen_addr", "data_path_addr") if is_option_set(name)
-    }
+    flags = {name: options.get(name) for name in ("advertise_addr", "listen_addr", "data_path_addr") if name in given}
     followed = options.get("advertise_name") or options.get("advertise_interface")
     if followed in (node.advertise_name, node.advertise_interface):
         flags.pop("advertise_addr", None)  # after a boot, the node may be about to notice its new address
@@ -31,8 +28,8 @@ def check_existing_node(settings: Settings, options: Mapping[str, Any]) -> NodeR
     if (port := options.get("port", node.port)) != node.port:
         check_flags_match({"advertise-addr": (with_port(node.advertise_addr, node.port), f"port {port}")})
     check_flags_match({"raft-port": (node.raft_port, options.get("raft_port", node.raft_port))})
-    if is_option_set("runtime"):
-        _check_runtime_matches(node, options.get("engine_address", ""))
+    if "runtime" in given:
+        _check_runtime_matches(node, options.get("engine_address", ""), given)
     labels = dict(node.labels)
     check_flags_match(
         {f"label {name}": (labels.get(name), value) for name, value in options.get("node_labels", {}).items()}
@@ -40,10 +37,10 @@ def check_existing_node(settings: Settings, options: Mapping[str, Any]) -> NodeR
     return node
 
 
-def _check_runtime_matches(node: NodeRecord, engine_address: str) -> None:
+def _check_runtime_matches(node: NodeRecord, engine_address: str, given: Collection[str]) -> None:
     actual, requested = ("docker" if address else "native" for address in (node.engine_address, engine_address))
     check_flags_match({"runtime": (actual, requested)})
-    if is_option_set("docker_socket"):
+    if "docker_socket" in given:
         sockets = node.engine_address.removeprefix("unix://"), engine_address.removeprefix("unix://")
         check_flags_match({"docker-socket": sockets})
 

@@ -2,16 +2,16 @@
 
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from ipaddress import IPv4Address
 from typing import Any
 
+from pyswarm.cli import notices
 from pyswarm.cli.client.local.daemon import ensure_running
 from pyswarm.cli.client.local.local_only import own_node_record
 from pyswarm.cli.client.local.node_files import node_file_reader
 from pyswarm.cli.client.nodes.join import is_node_already, join_any
-from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.library.membership.if_needed import check_connected, check_existing_node
 from pyswarm.cli.library.path_checks.moved_managers import probe_moved_managers
 from pyswarm.cli.library.path_checks.path_findings import path_findings
@@ -26,16 +26,23 @@ from pyswarm.proto.errors import FailedPrecondition
 
 
 async def join_cluster(
-    settings: Settings, managers: Sequence[str], options: dict[str, Any], *, wait_seconds: float, if_needed: bool
+    settings: Settings,
+    managers: Sequence[str],
+    options: dict[str, Any],
+    *,
+    wait_seconds: float,
+    if_needed: bool,
+    given: Collection[str],
 ) -> str:
+    """Return a sentence on the outcome. With `if_needed`, a node that has joined must match the `given` options."""
     await ensure_running(settings)
     try:
-        return joined(await join_any(settings, managers, options, wait_seconds=wait_seconds, say=echo_stderr))
+        return joined(await join_any(settings, managers, options, wait_seconds=wait_seconds, say=notices.note))
     except FailedPrecondition as error:
         if not (if_needed and is_node_already(error)):
             raise
     _check_token_matches_cluster(settings, options["token"])
-    node = check_existing_node(settings, options)
+    node = check_existing_node(settings, options, given)
     await check_connected(settings, wait_seconds=wait_seconds)
     return f"This node is already a {node.role} of this swarm."
 
@@ -43,7 +50,7 @@ async def join_cluster(
 async def path_warnings(settings: Settings, managers: Sequence[str]) -> list[str]:
     """Check the ports between this node and others. The node has joined, so no outcome fails the command."""
     if sys.platform != "win32" and os.geteuid() != 0:
-        echo_stderr("To check the ports between this node and the others, run `pyswarm doctor` as root.")
+        notices.note("To check the ports between this node and the others, run `pyswarm doctor` as root.")
         return []
     moved_managers = await probe_moved_managers(own_node_record(settings))
     paths = None if moved_managers else await probe_paths(settings.paths, managers)
@@ -51,7 +58,7 @@ async def path_warnings(settings: Settings, managers: Sequence[str]) -> list[str
     for finding in path_findings(paths, moved_managers):
         text = f"{finding.message}.\n{finding.remedy}"
         if (finding.check, finding.level) == ("encryption", "note"):
-            echo_stderr(f"Note: {escape_message(text)}")
+            notices.note(f"Note: {escape_message(text)}")
         elif finding.level != "ok":
             warnings.append(text)
     return warnings

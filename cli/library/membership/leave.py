@@ -2,13 +2,13 @@
 
 from collections.abc import Sequence
 
+from pyswarm.cli import notices
 from pyswarm.cli.client.local.local_only import own_node_record
 from pyswarm.cli.client.local.local_socket import is_closed_to_user, is_served
 from pyswarm.cli.client.local.node_files import node_file_reader
 from pyswarm.cli.client.local.supervisor import ask
 from pyswarm.cli.client.nodes.drain import drain, drain_volumes
 from pyswarm.cli.client.nodes.join import REPLY_TIMEOUT_SECONDS
-from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.settings import Settings
 from pyswarm.common.clients.pool_volumes import active_pool_volumes, check_may_leave
 from pyswarm.common.node.data_root import has_pool_files
@@ -16,6 +16,14 @@ from pyswarm.common.node.kept_volumes import read_kept_volumes
 from pyswarm.common.sudo import sudo_remedy
 from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, SwarmError
 from pyswarm.proto.paths import NodePaths
+
+
+async def leave_cluster(settings: Settings, *, force: bool, drains: bool, drain_seconds: float | None) -> None:
+    if drains or not force:
+        await _prepare(settings, drain_seconds, drains=drains, force=force)
+    volume_warnings = _local_volume_warnings(settings.paths)  # read them first: leaving deletes their record
+    reply = await ask(settings, "leave", timeout_seconds=REPLY_TIMEOUT_SECONDS, say=notices.note, force=force)
+    notices.warn_each([*reply.get("warnings", ()), *volume_warnings])
 
 
 def _local_volume_warnings(paths: NodePaths) -> list[str]:
@@ -50,16 +58,16 @@ async def _prepare(settings: Settings, seconds: float | None, *, drains: bool, f
         raise PermissionDenied("--drain needs this node's key, which only root can read", remedy=sudo_remedy())
     volumes, failure = await _cluster_volumes(settings, force=force), ""
     if drains:
-        echo_stderr("moving this node's tasks to other nodes")
-        failure = await drain(settings.paths, node, seconds=seconds, say=echo_stderr)
+        notices.note("moving this node's tasks to other nodes")
+        failure = await drain(settings.paths, node, seconds=seconds, say=notices.note)
     if drains and volumes:
-        volumes = await drain_volumes(settings.paths, node, volumes, stops_tasks=seconds is not None, say=echo_stderr)
+        volumes = await drain_volumes(settings.paths, node, volumes, stops_tasks=seconds is not None, say=notices.note)
     if not force:
         check_may_leave(volumes)
     if volumes:
         failure = f"the cluster loses the volumes {', '.join(volumes)}"
     if failure:
-        echo_warnings([f"leaving without being drained: {failure}"])
+        notices.warn(f"leaving without being drained: {failure}")
 
 
 async def _cluster_volumes(settings: Settings, *, force: bool) -> Sequence[str]:
@@ -68,7 +76,7 @@ async def _cluster_volumes(settings: Settings, *, force: bool) -> Sequence[str]:
     except FailedPrecondition as error:
         if not force:
             raise
-        echo_warnings([error.message])
+        notices.warn(error.message)
         return ()
 
 

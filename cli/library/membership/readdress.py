@@ -12,11 +12,11 @@ from typing import Any
 
 from msgspec import Struct
 
+from pyswarm.cli import notices
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.local.daemon import ensure_running
 from pyswarm.cli.client.local.local_only import own_node_record
 from pyswarm.cli.client.local.supervisor import ask
-from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.library.membership.join import path_warnings
 from pyswarm.cli.library.path_checks.moved_managers import probe_moved_managers
 from pyswarm.cli.library.path_checks.path_findings import path_findings
@@ -117,12 +117,12 @@ async def readdress(settings: Settings, name: str, change: AddressChange) -> Non
 
     if pending_reason:
         warning = f"the addresses are saved, but this node is not back in its cluster yet: {pending_reason}. {_PENDING}"
-        echo_warnings([warning])
+        notices.warn(warning)
     else:
-        echo_warnings(await _silent_manager_warnings(hints, own_host=address))
-        echo_warnings(await _warnings_after_rejoining(settings, change))
+        notices.warn_each(await _silent_manager_warnings(hints, own_host=address))
+        notices.warn_each(await _warnings_after_rejoining(settings, change))
     if change.ports:
-        await _echo_former_ports(settings)
+        await _note_former_ports(settings)
 
 
 async def close_ports(settings: Settings, name: str) -> None:
@@ -211,7 +211,7 @@ async def _check_not_published(settings: Settings, ports: Collection[int]) -> No
 
 
 async def _change(settings: Settings, **fields: Any) -> dict[str, Any]:
-    return await ask(settings, "readdress", timeout_seconds=TIMEOUT_SECONDS, say=echo_stderr, **fields)
+    return await ask(settings, "readdress", timeout_seconds=TIMEOUT_SECONDS, say=notices.note, **fields)
 
 
 async def _restore_ports(settings: Settings, record: NodeRecord, cause: Unavailable) -> Unavailable:
@@ -256,10 +256,10 @@ async def _warnings_after_rejoining(settings: Settings, change: AddressChange) -
     return []
 
 
-async def _echo_former_ports(settings: Settings) -> None:
+async def _note_former_ports(settings: Settings) -> None:
     status = await ask(settings, "status", timeout_seconds=10.0)
     if status.get("ports", {}).get("former_ports"):
-        echo_stderr(
+        notices.note(
             "This manager still serves its former ports, for nodes and users' contexts that have not learned the new "
             "one. To close them, run `pyswarm node update --close-former-ports self`."
         )

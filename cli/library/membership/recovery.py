@@ -1,17 +1,17 @@
 """Recover from the loss of the quorum: make this manager the only one, and keep the cluster's state."""
 
 import asyncio
+from collections.abc import Callable
 from typing import Any
 
-import click
 from msgspec.structs import replace
 
+from pyswarm.cli import notices
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.local.daemon import ensure_running
 from pyswarm.cli.client.local.local_only import own_node_record
 from pyswarm.cli.client.local.supervisor import ask
 from pyswarm.cli.client.nodes.join import REPLY_TIMEOUT_SECONDS
-from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.cli.view.cluster.membership import how_to_unlock, only_manager, stranded_volumes_text
@@ -43,20 +43,28 @@ def check_same_ports(settings: Settings, ports: dict[str, int]) -> None:
 
 
 async def recover_cluster(
-    settings: Settings, addresses: dict[str, Any], changes: dict[str, Any], availability: Availability | None
+    settings: Settings,
+    addresses: dict[str, Any],
+    changes: dict[str, Any],
+    availability: Availability | None,
+    *,
+    report: Callable[[str], None],
 ) -> None:
-    """Recover from quorum loss. `changes` to the cluster's spec are validated first, and written after recovery."""
+    """`changes` to the cluster's spec are validated first, and written after recovery.
+
+    `report` receives each result as soon as it holds, so that a later failure cannot hide a new unlock key.
+    """
     validate_cluster_spec(ClusterSpec(**changes))
     await ensure_running(settings)
     await _check_quorum_is_lost(settings)
     reply = await ask(
-        settings, "force-new-cluster", timeout_seconds=REPLY_TIMEOUT_SECONDS, say=echo_stderr, **addresses
+        settings, "force-new-cluster", timeout_seconds=REPLY_TIMEOUT_SECONDS, say=notices.note, **addresses
     )
-    click.echo(only_manager(reply["node_id"], reply["removed"]) + stranded_volumes_text(reply.get("stranded", ())))
+    report(only_manager(reply["node_id"], reply["removed"]) + stranded_volumes_text(reply.get("stranded", ())))
     if not changes and availability is None:
         return
     try:
-        await _apply_after_recovery(Settings(settings.paths), reply["node_id"], changes, availability)
+        await _apply_after_recovery(Settings(settings.paths), reply["node_id"], changes, availability, report)
     except SwarmError as error:
         raise Unavailable(
             f"the cluster is recovered, but its new settings were not all applied: {error.message}",
@@ -65,14 +73,18 @@ async def recover_cluster(
 
 
 async def _apply_after_recovery(
-    settings: Settings, node_id: str, changes: dict[str, Any], availability: Availability | None
+    settings: Settings,
+    node_id: str,
+    changes: dict[str, Any],
+    availability: Availability | None,
+    report: Callable[[str], None],
 ) -> None:
     """Apply the new settings. Version 0 skips the version check, as the new leader is still updating both objects."""
     async with connect(settings) as client:
         cluster = await client.cluster(with_tokens=False)
         await client.update_cluster(replace(cluster, version=0), replace(cluster.spec, **changes))
         if changes.get("autolock") and (key := await client.unlock_key()) is not None:
-            click.echo(f"\n{how_to_unlock(key)}")
+            report(f"\n{how_to_unlock(key)}")
         if availability is not None:
             node = await client.node(node_id)
             await client.update_node(replace(node, version=0), replace(node.spec, availability=availability))

@@ -85,7 +85,9 @@ def test_this_machine_is_not_joined_to_its_lab(
 ) -> None:
     monkeypatch.setattr(labs, "LABS", lab.parent)
     monkeypatch.setattr(join, "node_addresses", lambda *_: [InterfaceAddress("eth0", own_address)])
-    monkeypatch.setattr(join, "ensure_running", AsyncMock(side_effect=Unavailable("pyswarmd would start")))
+    monkeypatch.setattr(
+        "pyswarm.cli.library.membership.join.ensure_running", AsyncMock(side_effect=Unavailable("pyswarmd would start"))
+    )
 
     error = pyswarm.fails("--root", "/", "join", "--token", "x", "--advertise-addr", own_address, manager)
     assert ("lab add --no-join" in error, "pyswarmd would start" in error) == (is_refused, not is_refused)

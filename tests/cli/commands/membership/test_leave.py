@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from lib.fakes.supervisor import FakeSupervisor, serving_supervisor
 
-from pyswarm.cli.commands.membership import leave
+from pyswarm.cli.library.membership import leave
 from pyswarm.common.node.node_record import ManagerAddress, NodeRecord, to_json
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.paths import POOL_FILE, NodePaths

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.local.local_socket import is_served
 from pyswarm.cli.client.nodes import join as join_client
-from pyswarm.cli.commands.membership import join as join_command
+from pyswarm.cli.library.membership import join as join_library
 from pyswarm.cli.library.membership import readdress
 from pyswarm.cli.library.path_checks.facts import PathFacts
 from pyswarm.common.node.addresses import (
@@ -111,7 +111,7 @@ def test_join_warns_of_an_address_on_another_interface_than_the_route_to_the_man
     pyswarm: Any, pyswarmd: FakeSupervisor, monkeypatch: pytest.MonkeyPatch, flags: list[str], warns: bool
 ) -> None:
     monkeypatch.setattr(join_client, "machine_addresses", lambda: [ETH0, ETH1])
-    monkeypatch.setattr(join_command, "route_source", {"10.0.0.9": ETH0.address}.get)
+    monkeypatch.setattr(join_library, "route_source", {"10.0.0.9": ETH0.address}.get)
     result = pyswarm.run("join", "--token", "x", "--advertise-addr", *flags, "10.0.0.9")
     assert "joined" in result.out
     assert ("node update --advertise-addr eth0 self" in result.err) == warns
@@ -602,7 +602,7 @@ def test_join_warns_about_public_addresses_only_if_traffic_is_unencrypted(
         response = path_checks_pb2.CheckPathsResponse(own=own, peers=[peer], has_unencrypted_traffic=is_unencrypted)
         return PathFacts(response, frozenset())
 
-    monkeypatch.setattr(join_command, "probe_paths", probe_paths)
+    monkeypatch.setattr(join_library, "probe_paths", probe_paths)
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     result = pyswarm.run("join", "--token", "SWMTKN-1-d-worker", "127.0.0.1:2377")
     assert (result.status, "warning" in result.err.lower()) == (0, is_unencrypted)
