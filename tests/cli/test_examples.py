@@ -15,6 +15,11 @@ from pyswarm.cli.main import cli
 GUIDES = Path(__file__).parents[2] / "docs/guides"
 FIRST_GUIDES = (GUIDES / "first-cluster.md").read_text() + (GUIDES / "from-docker.md").read_text()
 TOUR = "".join(re.findall(r"(?ms)^```(?:sh|console)\n(.*?)^```", FIRST_GUIDES)).replace("$ pyswarm", "pyswarm")
+TASK_GUIDES = (
+    *("compose", "updates", "secrets", "networks", "https", "placement-and-jobs", "images"),
+    *("data", "rehearse-and-restore", "backups", "cluster-volumes"),
+    *("nodes", "managers", "monitoring", "on-call", "several-sites", "troubleshooting"),
+)
 
 
 def leaves(group: click.Group, path: str = "") -> Iterator[tuple[str, click.Command]]:
@@ -60,11 +65,8 @@ def test_the_first_guides_commands_parse() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    "name",
-    ["compose", "secrets", "networks", "https", "placement-and-jobs", "images", "data", "backups", "cluster-volumes"],
-)
-def test_the_commands_of_a_guide_to_deploying_parse(name: str) -> None:
+@pytest.mark.parametrize("name", TASK_GUIDES)
+def test_the_commands_of_a_guide_parse(name: str) -> None:
     guide = (Path(__file__).parents[2] / f"docs/guides/{name}.md").read_text()
     blocks = "".join(re.findall(r"```(?:sh|console)\n(.*?)```", guide, re.DOTALL))
     lines = re.findall(r"^ *(?:\$ |.*\| )?(pyswarm .*)", blocks, re.MULTILINE)
