@@ -98,7 +98,7 @@ METRICS: Final[Mapping[str, Definition]] = {
     "volume_snapshot_bytes": _gauge("Space that only the cluster volume's snapshots use", *_VOLUME),
     "volume_standby_age_seconds": _gauge("Age of the standby's last complete snapshot", *_VOLUME),
     "volume_standby_overdue": _gauge("1 if a configured standby is missing or late", *_VOLUME),
-    "volume_diverged_copies": _gauge("Retained copies with writes that the cluster volume may lack", *_VOLUME),
+    "volume_diverged_copies": _gauge("Saved copies with writes that the cluster volume may lack", *_VOLUME),
     "volume_pool_failed": _gauge("1 if a node reports an error of the cluster volume's storage", *_VOLUME),
     "volume_pool_low": _gauge("1 if the pool of the volume, or of its standby, is low on space", *_VOLUME),
     "volume_pool_used_bytes": _gauge("Space that all volumes use in the pool of the volume's node", *_VOLUME),
