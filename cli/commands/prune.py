@@ -7,24 +7,24 @@ import click
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.local.local_only import require_local_node
 from pyswarm.cli.client.local.local_socket import is_served
-from pyswarm.cli.client.local.runtime import connect_runtime, report_event
+from pyswarm.cli.client.local.runtime import connect_runtime
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.storage.node_storage import prune_nodes
-from pyswarm.cli.client.tasks.containers import connect_containers
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.confirmation import InScript, confirm, force_or_yes_option
 from pyswarm.cli.commands.images.build_cache import prune_cache
-from pyswarm.cli.commands.images.prune import remove_images
-from pyswarm.cli.commands.networks.network import remove_unused_networks
-from pyswarm.cli.commands.shared import collect_failures, echo_each_failure, parse_filters, prune_filter_option
+from pyswarm.cli.commands.shared import echo_each_failure, parse_filters, prune_filter_option
 from pyswarm.cli.commands.volumes.cluster_lists import select_nodes
 from pyswarm.cli.commands.volumes.remove import remove_volumes, unused_volumes
+from pyswarm.cli.library.containers.pruning import remove_containers
+from pyswarm.cli.library.images.pruning import remove_images
+from pyswarm.cli.library.networks.changes import remove_unused_networks
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.images.image_gc import pruned_summary
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.filters import Filters
-from pyswarm.common.docker_api.prune import COMMON_FILTERS, build_cache_request, prune_event, select_containers
+from pyswarm.common.docker_api.prune import COMMON_FILTERS, build_cache_request
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.values.human import size
 from pyswarm.proto.errors import InvalidArgument, SwarmError
@@ -37,29 +37,9 @@ from pyswarm.proto.errors import InvalidArgument, SwarmError
 def prune_containers(settings: Settings, yes: bool, filters: Sequence[str]) -> None:
     criteria = parse_filters(filters, COMMON_FILTERS)
     confirm("This will remove all stopped containers and their logs.", yes=yes, in_script=InScript.READ_ANSWER)
-    freed, failures = run(_remove_containers(settings, criteria))
+    freed, failures = run(remove_containers(settings, criteria))
     click.echo(f"Total reclaimed space: {size(freed)}")
     echo_each_failure(failures)
-
-
-async def _remove_containers(settings: Settings, filters: Filters) -> tuple[int, list[SwarmError]]:
-    """Remove stopped containers; return the bytes reclaimed and the failures."""
-    removed: list[str] = []
-    async with connect_containers(settings) as client:
-        selected = select_containers(*await client.snapshot(filters), filters, now=SYSTEM_CLOCK.now())
-        stopped_ids = [view.container.id for view in selected]
-        sizes = await client.written_bytes() if stopped_ids else {}
-
-        async def remove(container_id: str) -> None:
-            await client.remove(container_id, force=False)
-            removed.append(container_id)
-
-        failures = await collect_failures(stopped_ids, remove)
-    if removed:
-        click.echo("\n".join(["Deleted Containers:", *removed, ""]))
-    freed = sum(sizes.get(container_id, 0) for container_id in removed)
-    await report_event(settings, prune_event("container", freed))
-    return freed, failures
 
 
 @click.command(
@@ -101,7 +81,7 @@ def prune_system(
     anonymous = ", unused anonymous volumes" if volumes else ""
     notice = f"This will remove all stopped containers{networks}{anonymous}, build cache, and {images}."
     confirm(notice, yes=yes, in_script=InScript.READ_ANSWER)
-    freed, failures = run(_remove_containers(settings, criteria))
+    freed, failures = run(remove_containers(settings, criteria))
     try:
         run(remove_unused_networks(settings, criteria))
     except SwarmError as error:

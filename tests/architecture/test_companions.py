@@ -16,8 +16,8 @@ PACKAGES = ("manager/", "common/", "cli/", "engine/")
 
 ALLOWED = {
     "standalone containers, which have no companions": """
-        cli/commands/containers/ cli/flags/run/ engine/routes/containers.py common/docker_api/build.py
-        common/docker_api/container_json.py common/docker_api/host_config_json.py""",
+        cli/commands/containers/ cli/library/containers/ cli/flags/run/ engine/routes/containers.py
+        common/docker_api/build.py common/docker_api/container_json.py common/docker_api/host_config_json.py""",
     "parsers and validators, which build and check each kind of container": "cli/compose/ common/validation/",
     "flags and Docker's API, which address the main container and keep the others": """
         cli/flags/privileges.py cli/flags/removal.py cli/flags/service_spec.py engine/routes/cluster/logs.py

@@ -12,9 +12,9 @@ from pyswarm.cli.client.tasks.containers import connect_containers
 from pyswarm.cli.client.tasks.terminal import raw_terminal, terminal_size
 from pyswarm.cli.command_classes import Command, all_of
 from pyswarm.cli.commands import pass_settings
-from pyswarm.cli.commands.containers.pending import find_when_started
 from pyswarm.cli.commands.containers.remote_fallback import on_container_or_task
 from pyswarm.cli.commands.containers.stdio_stream import check_attachable, stream_stdio
+from pyswarm.cli.library.containers.pending import find_when_started
 from pyswarm.cli.settings import Settings
 from pyswarm.common.values.detach_keys import DEFAULT_KEYS, DetachKeys, parse_keys
 from pyswarm.proto.v1 import runtime_pb2 as pb

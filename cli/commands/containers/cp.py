@@ -12,8 +12,8 @@ from pyswarm.cli.client.run import run
 from pyswarm.cli.client.tasks.containers import connect_containers
 from pyswarm.cli.command_classes import Command, all_of
 from pyswarm.cli.commands import pass_settings
-from pyswarm.cli.commands.containers.copying import Copier, Copy
 from pyswarm.cli.commands.containers.remote_fallback import on_container_or_task
+from pyswarm.cli.library.containers.copying import Copier, Copy
 from pyswarm.cli.settings import Settings
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 

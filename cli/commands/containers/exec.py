@@ -14,11 +14,11 @@ from pyswarm.cli.client.tasks.terminal import raw_terminal, terminal_size
 from pyswarm.cli.command_classes import Command, all_of, without_separator
 from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.containers.attach import detach_keys_option
-from pyswarm.cli.commands.containers.pending import find_when_started
 from pyswarm.cli.commands.containers.remote_fallback import on_container_or_task
 from pyswarm.cli.commands.containers.stdio_stream import stream_stdio
 from pyswarm.cli.flags.env_file import parse_env_file
 from pyswarm.cli.input_files import read_text
+from pyswarm.cli.library.containers.pending import find_when_started
 from pyswarm.cli.settings import Settings
 from pyswarm.common.values.detach_keys import DetachKeys, parse_keys
 from pyswarm.proto.errors import InvalidArgument

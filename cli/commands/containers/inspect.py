@@ -7,8 +7,8 @@ import click
 from pyswarm.cli.client.tasks.containers import ContainersClient, connect_containers
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands import pass_settings
-from pyswarm.cli.commands.networks.inspect import with_container_networks
 from pyswarm.cli.commands.shared import echo_each_failure, echo_objects, object_format_option, run_for_names
+from pyswarm.cli.library.networks.inspection import with_container_networks
 from pyswarm.cli.settings import Settings
 
 

@@ -2,34 +2,34 @@
 
 import os
 import sys
-from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext, suppress
-from pathlib import Path
 from typing import Any
 
 import click
 
-from pyswarm.cli.client.local.runtime import RuntimeClient, connect_runtime
 from pyswarm.cli.client.local.standalone import StandaloneClient, connect_standalone
-from pyswarm.cli.client.local.worker import have_served
 from pyswarm.cli.client.run import run, run_with
 from pyswarm.cli.client.tasks.containers import connect_containers
 from pyswarm.cli.client.tasks.terminal import raw_terminal, terminal_size
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.containers.attach import PROXIED_SIGNALS, detach_keys_option
-from pyswarm.cli.commands.containers.standalone import standalone_id, wait_for_lab_ports
 from pyswarm.cli.commands.containers.stdio_stream import stream_stdio
 from pyswarm.cli.commands.shared import collect_failures, echo_each_failure, echo_stderr, echo_warnings
 from pyswarm.cli.failure import explain
 from pyswarm.cli.flags.run.spec import STREAMS, Caller, attached_streams, new_container
 from pyswarm.cli.input_files import read_text
-from pyswarm.cli.progress.pull import PullLines
+from pyswarm.cli.library.containers.standalone import (
+    create_standalone,
+    id_to_start,
+    start_standalone,
+    wait_for_lab_ports,
+)
 from pyswarm.cli.settings import Settings
 from pyswarm.common.docker_api.failed_start import failed_start_status, in_docker_wording
-from pyswarm.common.rules.node_support.kernel_support import warnings_of
 from pyswarm.common.values.detach_keys import DetachKeys, parse_keys
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, Reason, SwarmError, Unavailable
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, SwarmError, Unavailable
 from pyswarm.proto.model.standalone import StandaloneSpec
 from pyswarm.proto.v1 import local_pb2
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -42,17 +42,17 @@ def create_and_start(settings: Settings, /, image: str, command: Sequence[str], 
         keys, streams = parse_keys(flags["detach_keys"]), attached_streams(flags)
         spec = _spec_of(flags, image, command)
         _check_terminal(spec.container_spec.tty, streams)
-        container_id = run(_create(settings, spec, flags))
+        container_id = run(create_standalone(settings, spec, flags))
         if streams.isdisjoint(STREAMS[1:]):
             click.echo(container_id)
         if not streams:
-            run(_start(settings, container_id))
+            run(start_standalone(settings, container_id))
             return 0
         return _start_attached(settings, container_id, streams, keys=keys, sig_proxy=flags["sig_proxy"])
 
 
 def create_container(settings: Settings, /, image: str, command: Sequence[str], **flags: Any) -> None:
-    click.echo(run(_create(settings, _spec_of(flags, image, command), flags)))
+    click.echo(run(create_standalone(settings, _spec_of(flags, image, command), flags)))
 
 
 @click.command(cls=Command, help="Start one or more created or stopped containers. They keep their files and logs.")
@@ -67,7 +67,7 @@ def start(settings: Settings, attach: bool, interactive: bool, detach_keys: str,
     if not (attach or interactive):
 
         async def start_and_echo(name: str) -> None:
-            await _start(settings, await _id_to_start(settings, name))
+            await start_standalone(settings, await id_to_start(settings, name))
             click.echo(name)
 
         echo_each_failure(run(collect_failures(names, start_and_echo)))
@@ -77,7 +77,7 @@ def start(settings: Settings, attach: bool, interactive: bool, detach_keys: str,
             "you cannot start and attach multiple containers at once", remedy="Specify only one container."
         )
     streams = STREAMS if interactive else STREAMS[1:]
-    container_id = run(_id_to_start(settings, names[0]))
+    container_id = run(id_to_start(settings, names[0]))
     return _start_attached(settings, container_id, streams, keys=parse_keys(detach_keys), sig_proxy=True)
 
 
@@ -102,67 +102,7 @@ def _docker_exit_status() -> Iterator[None]:
 # -- create
 
 
-async def _create(settings: Settings, spec: StandaloneSpec, flags: Flags) -> str:
-    image, pull_policy = spec.container_spec.image, flags["pull"] or "missing"
-    async with connect_standalone(settings) as standalone, connect_runtime(settings) as runtime:
-        with _id_file(flags["cidfile"]) as write_id:
-            if pull_policy == "always":
-                await _pull(runtime, image, flags)
-            try:
-                created = await standalone.create(spec)
-            except NotFound as error:
-                if pull_policy != "missing" or error.reason != Reason.IMAGE_NOT_FOUND:
-                    raise
-                if not flags["quiet"]:
-                    echo_stderr(f"Unable to find image '{image}' locally")
-                await _pull(runtime, image, flags)
-                created = await standalone.create(spec)
-            write_id(created.container.id)
-        kernel_warnings = warnings_of(spec.container_spec.tuning, spec.limits, await runtime.kernel_lacks())
-    echo_warnings([*created.warnings, *kernel_warnings])
-    return created.container.id
-
-
-async def _pull(runtime: RuntimeClient, image: str, flags: Flags) -> None:
-    lines = PullLines()
-    async for progress in runtime.pull(image, platform=flags["platform"] or ""):
-        for line in lines.lines_for(progress.layer, progress.status, progress.current_bytes, progress.total_bytes):
-            if not flags["quiet"] and not progress.HasField("image"):
-                echo_stderr(line)
-
-
-@contextmanager
-def _id_file(name: str | None) -> Iterator[Callable[[str], object]]:
-    """Create the --cidfile before the container, so that a failure to create the file leaves no container behind."""
-    if not name:
-        yield lambda _: None
-        return
-    try:
-        file = Path(name).open("x")  # noqa: SIM115
-    except FileExistsError as error:
-        raise InvalidArgument(
-            f"container ID file found: {name}", remedy="Delete the file if the container that it names is gone."
-        ) from error
-    with file:
-        try:
-            yield file.write
-        except BaseException:
-            Path(name).unlink()
-            raise
-
-
 # -- start
-
-
-async def _id_to_start(settings: Settings, name: str) -> str:
-    await have_served(settings, settings.paths.runtime_socket)
-    return await standalone_id(settings, name, "`pyswarm service update --force SERVICE`")
-
-
-async def _start(settings: Settings, name: str) -> None:
-    async with connect_standalone(settings) as standalone:
-        await standalone.start(name)
-        await wait_for_lab_ports(settings, standalone, name)
 
 
 def _check_terminal(has_terminal: bool, streams: Collection[str]) -> None:

@@ -8,7 +8,6 @@ from pyswarm.cli.client.run import run
 from pyswarm.cli.client.tasks.containers import ContainersClient, connect_containers
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands import pass_settings
-from pyswarm.cli.commands.containers.pending import find_when_started
 from pyswarm.cli.commands.containers.remote_fallback import on_container_or_task
 from pyswarm.cli.commands.shared import (
     details_option,
@@ -18,6 +17,7 @@ from pyswarm.cli.commands.shared import (
     tail_count,
 )
 from pyswarm.cli.flags.since import parse_since
+from pyswarm.cli.library.containers.pending import find_when_started
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.logs import LogStyle, log_lines, write_chunks
 from pyswarm.common.clock import SYSTEM_CLOCK

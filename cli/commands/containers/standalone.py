@@ -5,17 +5,17 @@ from typing import Any, Final
 
 import click
 
-from pyswarm.cli.client.local.local_only import lab_host
-from pyswarm.cli.client.local.standalone import StandaloneClient, connect_standalone
+from pyswarm.cli.client.local.standalone import connect_standalone
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.tasks.containers import connect_containers
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.containers.lifecycle import stop_options
-from pyswarm.cli.commands.shared import collect_failures, echo_each_failure, echo_warnings
+from pyswarm.cli.commands.shared import collect_failures, echo_each_failure
 from pyswarm.cli.flags.option_table import with_options
 from pyswarm.cli.flags.run.options import LIMITS
 from pyswarm.cli.flags.run.spec import update_body
+from pyswarm.cli.library.containers.standalone import standalone_id, wait_for_lab_ports
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.containers.container_rows import published_ports
 from pyswarm.common.docker_api.container_body.limits import restart_of, tuning_of, updated_limits
@@ -121,26 +121,3 @@ def update(settings: Settings, /, names: Sequence[str], **flags: Any) -> None:
         click.echo(name)
 
     echo_each_failure(run(collect_failures(names, update_and_echo)))
-
-
-async def wait_for_lab_ports(settings: Settings, standalone: StandaloneClient, container_id: str) -> None:
-    """On a lab's host, wait until a started container's ports are on 127.0.0.1, and warn of each that is not."""
-    if (host := lab_host(settings)) is None:
-        return
-    try:
-        bindings = (await standalone.get(container_id)).ports
-    except NotFound:
-        return  # it has exited, and was removed
-    if ports := sorted({f"{binding.host_port}/{binding.protocol}" for binding in bindings}):
-        echo_warnings(host.container_port_warnings(ports))
-
-
-async def standalone_id(settings: Settings, name: str, alternative: str) -> str:
-    """Return the id of a standalone container. Raises FailedPrecondition for a task's, suggesting `alternative`."""
-    async with connect_containers(settings) as client:
-        container = await client.get(name)
-    if not is_standalone_config(container.config):
-        raise FailedPrecondition(
-            f"{name} is a task's container and cannot be started, restarted or renamed", remedy=f"Use {alternative}."
-        )
-    return container.id

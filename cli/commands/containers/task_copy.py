@@ -2,9 +2,9 @@
 
 from pyswarm.cli.client.relay import connect_relay
 from pyswarm.cli.client.tasks.task_files import TaskFiles
-from pyswarm.cli.commands.containers.copying import Copier, Copy
 from pyswarm.cli.commands.containers.task_streams import run_stream
-from pyswarm.cli.commands.containers.unpack import unpack_untrusted
+from pyswarm.cli.library.containers.copying import Copier, Copy
+from pyswarm.cli.library.containers.unpack import unpack_untrusted
 from pyswarm.cli.settings import Settings
 
 

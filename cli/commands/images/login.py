@@ -1,19 +1,23 @@
 """`pyswarm login` and `logout`: credentials for private registries, of this node or of the whole cluster."""
 
-import os
 import sys
 from collections.abc import Mapping
 
 import click
 
 from pyswarm.cli.client.control import connect
-from pyswarm.cli.client.local.local_only import require_inside_node, require_local_node
-from pyswarm.cli.client.local.local_socket import is_served
-from pyswarm.cli.client.local.runtime import connect_runtime
+from pyswarm.cli.client.local.local_only import require_local_node
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import echo_list, format_option
+from pyswarm.cli.library.images.logins import (
+    check_login_access,
+    log_in_cluster,
+    log_in_node,
+    log_out_cluster,
+    log_out_node,
+)
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.images.logins import (
     CLUSTER_LOGIN_COLUMNS,
@@ -23,11 +27,10 @@ from pyswarm.cli.view.images.logins import (
 )
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.node.logins.login_lookup import load_logins
-from pyswarm.common.node.logins.registry_logins import MACHINE_IDENTITY, read_logins, use_machine_identity, write_logins
-from pyswarm.common.sudo import sudo_remedy
-from pyswarm.common.values.image_reference import DEFAULT_REGISTRY, login_key, normalize_registry
+from pyswarm.common.node.logins.registry_logins import use_machine_identity
+from pyswarm.common.values.image_reference import DEFAULT_REGISTRY, normalize_registry
 from pyswarm.common.values.logins import parse_registry, password_login
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, PermissionDenied
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.model.logins import Login
 
 
@@ -69,7 +72,7 @@ def login(
         raise InvalidArgument("--format requires --list", remedy="Add that flag, or remove this one.")
     address = DEFAULT_REGISTRY if registry is None else registry
     if not cluster:
-        _check_access(settings, writes=not is_listing)
+        check_login_access(settings, writes=not is_listing)
     if is_listing:
         _reject_conflicts("--list", {**credentials, "--machine-identity": machine_identity, "a registry": registry})
         _list(settings, cluster=cluster, format_=format_)
@@ -80,10 +83,10 @@ def login(
         click.echo(f"This node will log in to {host} with its machine identity.")
     elif cluster:
         host = parse_registry(address)
-        run(_log_in_cluster(settings, host, _prompt_login(username, password, password_stdin=password_stdin)))
+        run(log_in_cluster(settings, host, _prompt_login(username, password, password_stdin=password_stdin)))
     else:
         host = normalize_registry(address)
-        _log_in_node(settings, host, _prompt_login(username, password, password_stdin=password_stdin))
+        log_in_node(settings, host, _prompt_login(username, password, password_stdin=password_stdin))
 
 
 def _require_node(settings: Settings) -> None:
@@ -92,18 +95,6 @@ def _require_node(settings: Settings) -> None:
     except FailedPrecondition as error:
         error.remedy = f"Add --cluster for the login that all services use.\nFor one node's own login: {error.remedy}"
         raise
-
-
-def _check_access(settings: Settings, *, writes: bool) -> None:
-    """Refuse a user who may not use the node's logins, before asking for a password."""
-    file = settings.paths.registry_logins
-    nearest = next(path for path in (file, *file.parents) if os.path.exists(path))
-    if not os.access(nearest, os.W_OK if writes else os.R_OK):
-        require_inside_node(settings, "in a lab with root, a command for a node's own logins")
-        raise PermissionDenied(
-            f"this node's registry logins in {file} are for root only",
-            remedy=f"{sudo_remedy()} For the logins of services, use --cluster on a manager.",
-        )
 
 
 def _reject_conflicts(flag: str, others: Mapping[str, object]) -> None:
@@ -127,31 +118,6 @@ def _prompt_login(username: str, password: str, *, password_stdin: bool) -> Logi
     return password_login(name, secret)
 
 
-def _log_in_node(settings: Settings, host: str, credentials: Login) -> None:
-    file = settings.paths.registry_logins
-    logins = read_logins(file)
-    is_verified = is_served(settings.paths.runtime_socket)
-    if is_verified:
-        run(_verify_login(settings, host, credentials))
-    logins.setdefault("auths", {})[login_key(host)] = {"auth": credentials.password}
-    logins.get(MACHINE_IDENTITY, {}).pop(host.lower(), None)  # it would take precedence
-    write_logins(file, logins)
-    unverified = f"Saved the login for {host} without verifying it: this node's runtime is not running."
-    click.echo("Login Succeeded" if is_verified else unverified)
-
-
-async def _verify_login(settings: Settings, registry: str, credentials: Login) -> None:
-    async with connect_runtime(settings) as runtime:
-        await runtime.check_login(registry, credentials.password)
-
-
-async def _log_in_cluster(settings: Settings, host: str, credentials: Login) -> None:
-    async with connect(settings) as client:
-        is_verified = await client.set_registry_login(host, credentials)
-    unverified = f"Saved the login for {host} without verifying it: the leader's runtime is not running."
-    click.echo("Login Succeeded" if is_verified else unverified)
-
-
 def _list(settings: Settings, *, cluster: bool, format_: str) -> None:
     async def list_cluster_logins() -> None:
         async with connect(settings) as client:
@@ -171,27 +137,7 @@ def _list(settings: Settings, *, cluster: bool, format_: str) -> None:
 @pass_settings
 def logout(settings: Settings, cluster: bool, registry: str) -> None:
     host = normalize_registry(registry)
-    was_logged_in = run(_log_out_cluster(settings, host)) if cluster else _log_out_node(settings, host)
+    if not cluster:
+        _require_node(settings)
+    was_logged_in = run(log_out_cluster(settings, host)) if cluster else log_out_node(settings, host)
     click.echo(f"Removed the login for {host}" if was_logged_in else f"Not logged in to {host}")
-
-
-def _log_out_node(settings: Settings, host: str) -> bool:
-    _require_node(settings)
-    file = settings.paths.registry_logins
-    _check_access(settings, writes=False)
-    logins = read_logins(file)
-    stored = logins.get("auths", {}).pop(login_key(host), None)
-    identity = logins.get(MACHINE_IDENTITY, {}).pop(host.lower(), None)
-    if stored is None and identity is None:
-        return False
-    write_logins(file, logins)
-    return True
-
-
-async def _log_out_cluster(settings: Settings, host: str) -> bool:
-    async with connect(settings) as client:
-        try:
-            await client.remove_registry_login(host)
-        except NotFound:
-            return False
-    return True

@@ -3,8 +3,7 @@
 import json
 import os
 import sys
-import tarfile
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, nullcontext
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -14,17 +13,18 @@ from typing import IO
 import click
 
 from pyswarm.cli.atomic_file import open_atomic
-from pyswarm.cli.client.builds.build import Offered, build_image
+from pyswarm.cli.client.builds.build import Offered
 from pyswarm.cli.client.local.local_only import reaches_node
-from pyswarm.cli.client.local.runtime import CHUNK_BYTES, connect_runtime
+from pyswarm.cli.client.local.runtime import CHUNK_BYTES
 from pyswarm.cli.client.run import run
 from pyswarm.cli.flags import build as flags
+from pyswarm.cli.library.images.build_output import unpack_output
+from pyswarm.cli.library.images.builds import build_on_node, check_request, push_built, save_built
 from pyswarm.cli.progress.build_display import BuildDisplay
 from pyswarm.cli.settings import Settings
 from pyswarm.common.dockerfile.flags import extra_host
 from pyswarm.common.dockerfile.lines import BYTES_MAX
 from pyswarm.common.dockerfile.urls import repository_of
-from pyswarm.common.tar_stream import TarReader
 from pyswarm.common.validation.host_settings import parse_ulimit
 from pyswarm.common.values.units import parse_bytes
 from pyswarm.proto.errors import InvalidArgument
@@ -70,7 +70,7 @@ def run_build(settings: Settings, options: BuildOptions) -> None:
     outputs = flags.outputs_of(options.outputs)
     request = _request(options, outputs)
     pushes = options.push or any(output.pushes for output in outputs)
-    _check_request(request, pushes=pushes)
+    check_request(request, pushes=pushes)
 
     is_in_cluster = settings.context is not None and not reaches_node(settings)
     if is_in_cluster:
@@ -84,32 +84,23 @@ def run_build(settings: Settings, options: BuildOptions) -> None:
         file_archives = [archive for output, archive in archives.items() if output.kind != "docker"]
 
         if settings.context is None:
-            result = run(_build(settings, request, inputs, display, file_archives))
+            result = run(build_on_node(settings, request, inputs, display, file_archives))
         else:
-            from pyswarm.cli.commands.images.remote_builds import build_in_cluster, store_in_cluster, with_logins
+            from pyswarm.cli.library.images.remote_builds import build_in_cluster, store_in_cluster, with_logins
 
             if is_in_cluster:
                 result = run(build_in_cluster(settings, request, inputs, display))
             else:
                 # The context reaches the node itself, which builds as it would for a local command.
                 inputs = with_logins(settings, request, inputs)
-                result = run(_build(settings, request, inputs, display, file_archives))
+                result = run(build_on_node(settings, request, inputs, display, file_archives))
                 if result.names and not pushes:
                     run(store_in_cluster(settings, result.names))
 
         _finish_outputs(settings, result, archives)
 
-    digest = run(_push(settings, result.names, display)) if pushes else result.digest
+    digest = run(push_built(settings, result.names, display)) if pushes else result.digest
     _report_result(options, outputs, result, digest)
-
-
-def _check_request(request: pb.BuildRequest, *, pushes: bool) -> None:
-    if pushes and not request.tags:
-        raise InvalidArgument("cannot push an image without a tag", remedy="Add --tag REGISTRY/NAME.")
-
-    uses_host_network = request.network == "host" or request.allows_host_network
-    if request.user_namespace and uses_host_network:
-        raise InvalidArgument("--userns auto cannot be combined with the host's network", remedy="Remove one of them.")
 
 
 def _check_remote_options(options: BuildOptions, request: pb.BuildRequest, outputs: Sequence[flags.Output]) -> None:
@@ -133,9 +124,9 @@ def _check_remote_options(options: BuildOptions, request: pb.BuildRequest, outpu
 def _finish_outputs(settings: Settings, result: pb.BuildResult, archives: Mapping[flags.Output, IO[bytes]]) -> None:
     for output, archive in archives.items():
         if output.kind == "local":
-            _unpack(archive, Path(output.destination))
+            unpack_output(archive, Path(output.destination))
         elif output.kind == "docker":
-            run(_save(settings, result, archive))
+            run(save_built(settings, result, archive))
         archive.flush()
 
 
@@ -248,65 +239,3 @@ def _main_context(options: BuildOptions, request: pb.BuildRequest) -> Offered:
     directory = flags.directory_of(options.context, path)
     request.context.directory = ascii(str(directory.path))[1:-1]
     return Offered(directories={"": directory})
-
-
-async def _build(
-    settings: Settings,
-    request: pb.BuildRequest,
-    inputs: Offered,
-    display: BuildDisplay,
-    archives: Sequence[IO[bytes]],
-) -> pb.BuildResult:
-    def on_output(output: pb.BuildOutput) -> None:
-        if output.exported:
-            for archive in archives:
-                archive.write(output.exported)
-        else:
-            display.update(output)
-
-    return await display.follow(build_image(settings, request, inputs, on_output))
-
-
-async def _save(settings: Settings, result: pb.BuildResult, archive: IO[bytes]) -> None:
-    async with connect_runtime(settings) as runtime:
-        async for chunk in runtime.save(result.names or [result.image_id]):
-            archive.write(chunk)
-
-
-async def _push(settings: Settings, names: Sequence[str], display: BuildDisplay) -> str:
-    digest = ""
-    async with connect_runtime(settings) as runtime:
-        for name in names:
-            async for step in runtime.push(name, all_tags=False, compression="gzip"):
-                digest = step.digest or digest
-            display.echo([f"pushed {name}@{digest}"] if display.mode != "quiet" else ())
-    return digest
-
-
-def _unpack(archive: IO[bytes], directory: Path) -> None:
-    """Extract the runtime's archive, in which every entry follows its parent directory. The caller owns the files."""
-
-    def members(tar: tarfile.TarFile) -> Iterator[tarfile.TarInfo]:
-        for entry in tar:
-            path = directory / entry.name
-            # Do not follow a link that an earlier export left here.
-            if path.is_symlink() or (path.exists() and not path.is_dir()):
-                path.unlink()
-            entry.uid, entry.gid, entry.mode = os.getuid(), os.getgid(), entry.mode & 0o1777
-            if not entry.isdev():
-                yield entry
-
-    archive.seek(0)
-    try:
-        # `extractall` would take a damaged or missing header for the end of the archive.
-        for _ in TarReader(archive, requires_end_marker=True):
-            pass
-    except tarfile.ReadError as error:
-        raise InvalidArgument(
-            f"the build's output is damaged: {error}", remedy=f"Nothing was written to {directory}. Build again."
-        ) from error
-    archive.seek(0)
-    directory.mkdir(parents=True, exist_ok=True)
-    with tarfile.open(fileobj=archive, mode="r:") as tar:
-        tar.extraction_filter = lambda entry, _: entry  # images contain links to absolute paths
-        tar.extractall(directory, members(tar), numeric_owner=True)

@@ -50,7 +50,7 @@ def push(settings: Settings, cluster: bool, all_tags: bool, quiet: bool, compres
     if cluster:
         if all_tags:
             raise InvalidArgument("--all-tags cannot be used with --cluster", remedy="Push each tag separately.")
-        from pyswarm.cli.commands.images.cluster_images import push_to_cluster
+        from pyswarm.cli.library.images.cluster_images import push_to_cluster
 
         run(push_to_cluster(settings, reference, quiet=quiet))
         return
@@ -98,7 +98,8 @@ def load(settings: Settings, file: str | None, quiet: bool) -> None:
         if settings.context is None:
             loaded, lone_tags = run(load_from(archive))
         else:
-            from pyswarm.cli.commands.images.remote_builds import load_into_cluster, store_in_cluster
+            from pyswarm.cli.commands.images.remote_builds import load_into_cluster
+            from pyswarm.cli.library.images.remote_builds import store_in_cluster
 
             if not reaches_node(settings):
                 run(load_into_cluster(settings, archive, quiet=quiet))

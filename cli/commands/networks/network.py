@@ -1,20 +1,15 @@
 """`pyswarm network create`, `ls`, `rm` and `prune`. `inspect` and `connect` have their own modules."""
 
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from typing import Any
 
 import click
 
-from pyswarm.cli.client.local.local_socket import is_served
-from pyswarm.cli.client.local.runtime import report_event
 from pyswarm.cli.client.networking.local_networks import (
-    connect_local_networks,
-    found_here,
     made_here,
     without_predefined,
 )
-from pyswarm.cli.client.networking.networks import connect_networks, is_in_a_cluster, no_such_network
+from pyswarm.cli.client.networking.networks import connect_networks, is_in_a_cluster
 from pyswarm.cli.client.run import run, run_query
 from pyswarm.cli.command_classes import CommandGroup
 from pyswarm.cli.commands import pass_settings
@@ -34,17 +29,18 @@ from pyswarm.cli.commands.shared import (
 from pyswarm.cli.flags.networks import new_network
 from pyswarm.cli.flags.unsupported import unsupported_option
 from pyswarm.cli.lazy_group import Lazy
-from pyswarm.cli.records import NetworkList
+from pyswarm.cli.library.networks.changes import (
+    create_network,
+    remove_network,
+    remove_unused_networks,
+)
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.networks import NETWORK_COLUMNS, TEMPLATE_COLUMNS, filter_networks, network_row
-from pyswarm.common.clients.network_lookup import local_or_cluster
-from pyswarm.common.clock import SYSTEM_CLOCK
-from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.networks import LIST_FILTERS, PREDEFINED
-from pyswarm.common.docker_api.prune import COMMON_FILTERS, prune_event, select_networks
+from pyswarm.common.docker_api.prune import COMMON_FILTERS
 from pyswarm.common.validation.network import validate_network
-from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, NotAManager, NotFound
-from pyswarm.proto.model.networks import BRIDGE, BUILT_IN, INGRESS, NetworkSpec
+from pyswarm.proto.errors import NotFound
+from pyswarm.proto.model.networks import BUILT_IN
 from pyswarm.proto.model.objects import Network
 
 _CHOICES = {
@@ -115,28 +111,13 @@ def create(settings: Settings, /, name: str, **flags: Any) -> None:
     spec = new_network(name, flags)
     validate_network(spec, is_node_local=True)  # the managers add the restrictions of a cluster's network
 
-    async def create_network() -> tuple[Network, Sequence[str]]:
-        if _is_local_scope(settings, spec, flags["scope"]):
-            async with connect_local_networks(settings) as worker:
-                return await worker.create(spec)
-        if (await found_here(settings, name))[1]:
-            raise AlreadyExists(f"network {name} already exists on this node", remedy="Choose another name.")
-        async with connect_networks(settings) as client:
-            return await client.create(spec)
-
-    created, warnings = run(create_network())
+    created, warnings = run(create_network(settings, spec, scope=flags["scope"]))
     echo_warnings(warnings)
     click.echo(created.id)
 
 
 def _has_default_kind(flags: Mapping[str, Any]) -> bool:
     return not any(flags[name] for name in ("driver", "scope", "config_only", "config_from"))
-
-
-def _is_local_scope(settings: Settings, spec: NetworkSpec, scope: str | None) -> bool:
-    if scope == "swarm" or spec.config_only:
-        return False
-    return spec.driver == BRIDGE or not (spec.driver or is_in_a_cluster(settings))
 
 
 @network.command(
@@ -175,9 +156,8 @@ def list_networks(settings: Settings, filters: Sequence[str], format_: str, quie
 @pass_settings
 def remove(settings: Settings, force: bool, names: Sequence[str]) -> None:
     async def remove_one(name: str) -> None:
-        _check_removable(name)
         try:
-            await _remove(settings, name)
+            await remove_network(settings, name)
         except NotFound:
             if not force:
                 raise
@@ -185,27 +165,6 @@ def remove(settings: Settings, force: bool, names: Sequence[str]) -> None:
             click.echo(name)
 
     echo_each_failure(run(collect_failures(names, remove_one)))
-
-
-async def _remove(settings: Settings, name: str) -> None:
-    async def remove_from_cluster() -> None:
-        if not is_in_a_cluster(settings):
-            raise no_such_network(name)
-        async with connect_networks(settings) as client:
-            await client.remove(name)
-
-    local, _ = await found_here(settings, name)
-    match = await local_or_cluster(name, local, remove_from_cluster, not_found=(NotFound, NotAManager))
-    if match is not None:
-        async with connect_local_networks(settings) as worker:
-            await worker.remove(match.id)
-
-
-def _check_removable(name: str) -> None:
-    if name in PREDEFINED:
-        hint = "`pyswarm update --mesh-nodes` selects the nodes that take part in the routing mesh."
-        remedy = hint if name == INGRESS else ""
-        raise FailedPrecondition(f"{name} is a pre-defined network and cannot be removed", remedy=remedy)
 
 
 @network.command(help="Remove all unused networks.")
@@ -222,25 +181,3 @@ def prune(settings: Settings, yes: bool, filters: Sequence[str]) -> None:
         in_script=InScript.READ_ANSWER,
     )
     run(remove_unused_networks(settings, criteria))
-
-
-async def remove_unused_networks(settings: Settings, filters: Filters) -> None:
-    """Remove and list the matching unused local networks; on a manager, also the cluster's."""
-    removed: list[str] = []
-
-    def unused(listing: NetworkList) -> list[Network]:
-        return select_networks(listing.networks, filters, used_ids=listing.used_ids, now=SYSTEM_CLOCK.now())
-
-    try:
-        for network in unused(await made_here(settings)):
-            with suppress(NotFound, FailedPrecondition):  # it was removed or came into use in the meantime
-                async with connect_local_networks(settings) as worker:
-                    await worker.remove(network.id)
-                removed.append(network.spec.name)
-        if settings.is_remote or is_served(settings.paths.manager_socket):
-            async with connect_networks(settings) as client:
-                removed += await client.prune([network.id for network in unused(await client.networks())])
-    finally:
-        if removed:
-            click.echo("\n".join(["Deleted Networks:", *removed, ""]))
-    await report_event(settings, prune_event("network", 0))

@@ -12,7 +12,6 @@ from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import CommandGroup
 from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.confirmation import confirm, yes_option
-from pyswarm.cli.commands.containers.unpack import unpack_untrusted
 from pyswarm.cli.commands.shared import (
     echo_each_failure,
     echo_list,
@@ -24,6 +23,7 @@ from pyswarm.cli.commands.shared import (
     run_for_names,
 )
 from pyswarm.cli.commands.volumes.cluster_lists import NodeResults, fail_if_incomplete, query_storage
+from pyswarm.cli.library.containers.unpack import unpack_untrusted
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.node_storage import KEPT_COLUMNS, kept_row
 from pyswarm.common.clock import SYSTEM_CLOCK

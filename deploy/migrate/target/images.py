@@ -8,8 +8,8 @@ from typing import Final
 import click
 
 from pyswarm.cli.client.builds.remote_build import list_cluster_images
-from pyswarm.cli.commands.images.cluster_images import PUSH_TIMEOUT_SECONDS
 from pyswarm.cli.commands.shared import echo_warnings
+from pyswarm.cli.library.images.cluster_images import PUSH_TIMEOUT_SECONDS
 from pyswarm.common.clients.image_offers import ImageOffers
 from pyswarm.common.concurrency.retry import poll
 from pyswarm.deploy.migrate.machines import Fleet, Machine

@@ -217,7 +217,7 @@ def test_prune_keeps_a_volume_that_mounts_another_file_system(pyswarm: Any, runt
 @pytest.fixture
 def prune_steps(monkeypatch: pytest.MonkeyPatch) -> dict[str, AsyncMock]:
     """What `system prune` does besides removing volumes."""
-    names = ("_remove_containers", "remove_unused_networks", "remove_images", "_prune_safely")
+    names = ("remove_containers", "remove_unused_networks", "remove_images", "_prune_safely")
     steps = {name: AsyncMock(return_value=(0, [])) for name in names} | {"prune_cache": AsyncMock(return_value=0)}
     for name, step in steps.items():
         monkeypatch.setattr(prune, name, step)
@@ -228,7 +228,7 @@ def test_system_prune_asks_nothing_with_force_and_a_safe_one_removes_no_containe
     pyswarm.ok("system", "prune", "--safe")
     assert [name for name, step in prune_steps.items() if step.called] == ["_prune_safely"]
     assert pyswarm.ok("system", "prune", "--force", "--volumes") == "Total reclaimed space: 0B\n"
-    assert prune_steps["_remove_containers"].called
+    assert prune_steps["remove_containers"].called
 
 
 @pytest.mark.parametrize(

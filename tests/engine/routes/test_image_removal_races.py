@@ -10,7 +10,7 @@ from lib.images.oci_images import MadeImage, entry, layer_tar, make_image, oci_l
 
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.agent_runtime.service import RuntimeService
-from pyswarm.cli.commands.images.prune import remove_images
+from pyswarm.cli.library.images.pruning import remove_images
 from pyswarm.cli.settings import Settings
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.rpc.server import serve_unix

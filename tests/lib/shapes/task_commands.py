@@ -5,8 +5,8 @@ from functools import partial
 
 from lib.shapes.parts import Work, shape
 
-from pyswarm.cli.commands.containers.unpack import entry_parts
 from pyswarm.cli.commands.tasks.port_forward import parse_port_mapping
+from pyswarm.cli.library.containers.unpack import entry_parts
 from pyswarm.proto.errors import InvalidArgument
 
 

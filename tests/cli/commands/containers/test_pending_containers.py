@@ -9,8 +9,8 @@ from lib.fakes.control import serving
 from lib.specs.builders import a_task
 from msgspec.structs import replace
 
-from pyswarm.cli.commands.containers import pending
-from pyswarm.cli.commands.containers.pending import journal_file, read_accepted_tasks
+from pyswarm.cli.library.containers import pending
+from pyswarm.cli.library.containers.pending import journal_file, read_accepted_tasks
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.model.objects import TaskStatus
 from pyswarm.proto.model.spec import TaskSpec

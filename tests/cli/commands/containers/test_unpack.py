@@ -12,7 +12,7 @@ from tarfile import CHRTYPE, DIRTYPE, LNKTYPE, REGTYPE, SYMTYPE
 
 import pytest
 
-from pyswarm.cli.commands.containers.unpack import entry_parts, unpack_untrusted
+from pyswarm.cli.library.containers.unpack import entry_parts, unpack_untrusted
 from pyswarm.proto.errors import InvalidArgument
 
 TOP = ("conf", DIRTYPE)

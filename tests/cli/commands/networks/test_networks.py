@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from pyswarm.cli.client.networking import node_networks
 from pyswarm.cli.client.run import run
-from pyswarm.cli.commands.networks import inspect
+from pyswarm.cli.library.networks import inspection
 from pyswarm.cli.settings import Settings
 from pyswarm.common.values.resolv_conf import EMBEDDED_DNS_ADDRESS
 from pyswarm.proto.model.network_views import Endpoint, NetworkService, NetworkViewUpdate, Peer
@@ -160,10 +160,10 @@ def test_connect_waits_until_the_container_has_its_address(
 def test_a_containers_networks_are_derived_from_its_addresses(
     pyswarm: Any, cluster: FakeControl, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(inspect, "addresses_of", lambda _: {"127.0.0.1", "172.30.0.2", "10.0.16.2"})
+    monkeypatch.setattr(inspection, "addresses_of", lambda _: {"127.0.0.1", "172.30.0.2", "10.0.16.2"})
 
     def of(id: str) -> dict[str, tuple[str, int, str]]:
-        found = run(inspect.with_container_networks(Settings(pyswarm.paths), {"Id": id, "NetworkSettings": {}}))
+        found = run(inspection.with_container_networks(Settings(pyswarm.paths), {"Id": id, "NetworkSettings": {}}))
         networks = found["NetworkSettings"]["Networks"]
         return {name: (on["IPAddress"], on["IPPrefixLen"], on["GlobalIPv6Address"]) for name, on in networks.items()}
 

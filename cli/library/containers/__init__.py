@@ -1,0 +1,1 @@
+"""Operations on single containers: create, start, find, and copy files."""

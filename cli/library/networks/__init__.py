@@ -1,0 +1,1 @@
+"""Operations on networks, of this node or of the cluster."""
