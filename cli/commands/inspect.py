@@ -10,9 +10,7 @@ from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import echo_each_failure, echo_objects, object_format_option, run_for_each
 from pyswarm.cli.library.inspection import (
     KINDS,
-    Json,
-    _find,
-    _lookup_order,
+    inspect_object,
 )
 from pyswarm.cli.settings import Settings
 
@@ -23,9 +21,6 @@ from pyswarm.cli.settings import Settings
 @click.argument("names", metavar="NAME...", nargs=-1, required=True)
 @pass_settings
 def inspect(settings: Settings, format_: str, kind: str | None, names: Sequence[str]) -> None:
-    async def find(name: str) -> Json:
-        return await _find(settings, name, [kind] if kind else await _lookup_order(settings, name))
-
-    objects, failures = run(run_for_each(names, find))
+    objects, failures = run(run_for_each(names, lambda name: inspect_object(settings, name, kind)))
     echo_objects(objects, format_)
     echo_each_failure(failures)

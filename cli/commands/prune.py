@@ -14,7 +14,7 @@ from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.confirmation import InScript, confirm, force_or_yes_option
 from pyswarm.cli.commands.images.build_cache import prune_cache
-from pyswarm.cli.commands.shared import echo_each_failure, parse_filters, prune_filter_option
+from pyswarm.cli.commands.shared import echo_deleted, echo_each_failure, parse_filters, prune_filter_option
 from pyswarm.cli.commands.volumes.cluster_lists import select_nodes
 from pyswarm.cli.commands.volumes.remove import remove_volumes, unused_volumes
 from pyswarm.cli.library.containers.pruning import remove_containers
@@ -37,7 +37,8 @@ from pyswarm.proto.errors import InvalidArgument, SwarmError
 def prune_containers(settings: Settings, yes: bool, filters: Sequence[str]) -> None:
     criteria = parse_filters(filters, COMMON_FILTERS)
     confirm("This will remove all stopped containers and their logs.", yes=yes, in_script=InScript.READ_ANSWER)
-    freed, failures = run(remove_containers(settings, criteria))
+    removed, freed, failures = run(remove_containers(settings, criteria))
+    echo_deleted("Containers", removed)
     click.echo(f"Total reclaimed space: {size(freed)}")
     echo_each_failure(failures)
 
@@ -81,16 +82,18 @@ def prune_system(
     anonymous = ", unused anonymous volumes" if volumes else ""
     notice = f"This will remove all stopped containers{networks}{anonymous}, build cache, and {images}."
     confirm(notice, yes=yes, in_script=InScript.READ_ANSWER)
-    freed, failures = run(remove_containers(settings, criteria))
+    removed, freed, failures = run(remove_containers(settings, criteria))
+    echo_deleted("Containers", removed)
     try:
-        run(remove_unused_networks(settings, criteria))
+        run(remove_unused_networks(settings, criteria, lambda names: echo_deleted("Networks", names)))
     except SwarmError as error:
         # The manager may be down because the disk is full, so remove images anyway.
         failures.append(error)
     if volumes and (unused := unused_volumes(settings, criteria)):
         freed_by_volumes, volume_failures = remove_volumes(settings, unused)
         freed, failures = freed + freed_by_volumes, failures + volume_failures
-    freed_by_images, image_failures = run(remove_images(settings, criteria, everything=everything))
+    removed, freed_by_images, image_failures = run(remove_images(settings, criteria, everything=everything))
+    echo_deleted("Images", removed)
     request = build_cache_request(criteria, everything=everything, keep_bytes=0, now=SYSTEM_CLOCK.now())
     click.echo(f"Total reclaimed space: {size(freed + freed_by_images + run(prune_cache(settings, request)))}")
     echo_each_failure(failures + image_failures)

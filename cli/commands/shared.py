@@ -185,6 +185,12 @@ def echo_prediction(effect: str, details: Iterable[str]) -> None:
     click.echo("Nothing has been done.")
 
 
+def echo_deleted(kind: str, lines: Sequence[str]) -> None:
+    """Print what a prune has removed, if anything."""
+    if lines:
+        click.echo("\n".join([f"Deleted {kind}:", *lines, ""]))
+
+
 def echo_stderr(text: str) -> None:
     """Print a status message to standard error, so that standard output has only the result."""
     click.echo(text, err=True)

@@ -2,15 +2,13 @@
 
 from collections.abc import Mapping, Sequence
 
-import click
 from msgspec.structs import replace
 
+from pyswarm.cli import notices
 from pyswarm.cli.client.control import connect
-from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.cluster.nodes import plain_label
 from pyswarm.common.rules.node_names import node_name
-from pyswarm.proto.model.confinement import OF_THE_NODE
 from pyswarm.proto.model.notifications import CLUSTER_NAME_LABEL
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.resources import WINDOWS
@@ -37,27 +35,21 @@ async def update_settings(
         return await client.unlock_key() if spec.autolock and not cluster.spec.autolock else None
 
 
-async def update_encryption(settings: Settings, *, is_on: bool | None, rotates_keys: bool) -> None:
+async def update_encryption(settings: Settings, *, is_on: bool | None, rotates_keys: bool) -> list[str]:
+    """Return warnings about the nodes whose traffic stays unencrypted."""
     async with connect(settings) as client:
         cluster = await client.cluster(with_tokens=False)
         await client.update_cluster(cluster, cluster.spec, encrypts_data_path=is_on, rotate_data_path_keys=rotates_keys)
         nodes = await client.nodes() if is_on is not False else ()
-    if is_on:
-        click.echo(
-            "Each path between two nodes is encrypted once a probe has passed. `pyswarm node ls` shows problems."
-        )
-    elif is_on is not None:
-        click.echo("Traffic between nodes is no longer encrypted, except on networks with `--opt encrypted`.")
-    if rotates_keys:
-        click.echo("The nodes replace their keys one after the other. `pyswarm node inspect --pretty` shows each key.")
-    plain_node_warnings(nodes)
+    return _plain_node_warnings(nodes)
 
 
-def plain_node_warnings(nodes: Sequence[Node]) -> None:
+def _plain_node_warnings(nodes: Sequence[Node]) -> list[str]:
     if plain := [f"{node_name(node)} ({label})" for node in nodes if (label := plain_label(node))]:
-        echo_warnings(
-            [f"traffic to and from these nodes stays unencrypted: {_first_names(plain)}. Run `pyswarm doctor` there."]
-        )
+        return [
+            f"traffic to and from these nodes stays unencrypted: {_first_names(plain)}. Run `pyswarm doctor` there."
+        ]
+    return []
 
 
 async def update_default_userns(settings: Settings, value: str) -> None:
@@ -67,15 +59,9 @@ async def update_default_userns(settings: Settings, value: str) -> None:
     feature = spec_fields()["ContainerSpec.user_namespace"].agent
     linux_nodes = (node for node in nodes if node.description.platform.os != WINDOWS)
     if names := [node_name(node) for node in linux_nodes if feature not in node.description.features]:
-        echo_warnings(
-            [f"services with a user namespace stay off the nodes that cannot provide one: {_first_names(names)}"]
+        notices.warn(
+            f"services with a user namespace stay off the nodes that cannot provide one: {_first_names(names)}"
         )
-    condition = "unless they opt out or have a conflicting setting, such as privileged" if value else "only if they ask"
-    click.echo(
-        f"New services get a user namespace {condition}. Nothing was "
-        "restarted: existing ones follow with the next deploy of their stack, or with "
-        f"`pyswarm service update --userns {value or OF_THE_NODE} SERVICE`."
-    )
 
 
 def _first_names(names: Sequence[str]) -> str:

@@ -86,6 +86,11 @@ _LOCAL_KINDS = ("container", "image")
 """Types that a remote manager cannot look up."""
 
 
+async def inspect_object(settings: Settings, name: str, kind: str | None = None) -> Json:
+    """Raises NotFound, or the error that prevented searching a type."""
+    return await _find(settings, name, [kind] if kind else await _lookup_order(settings, name))
+
+
 async def _lookup_order(settings: Settings, name: str) -> list[str]:
     """Through a lab's context, what only happens to be on its host does not hide a service or a task."""
     if not settings.is_remote:

@@ -146,7 +146,8 @@ def test_daemon_logs_are_escaped(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 RAW_WRITERS = {
-    "cli/library/containers/copying.py",  # an archive
+    "cli/commands/containers/cp.py",  # an archive
+    "cli/commands/containers/task_copy.py",  # an archive
     "cli/commands/containers/stats.py",  # clears the screen
     "cli/commands/containers/stdio_stream.py",  # attach and exec
     "cli/commands/images/run_build.py",  # an archive

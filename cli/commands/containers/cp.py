@@ -2,6 +2,7 @@
 
 import os
 import subprocess
+import sys
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from pathlib import Path
@@ -45,7 +46,10 @@ def copy(settings: Settings, archive: bool, follow_link: bool, source: str, targ
 
     async def copy_files() -> int:
         async with connect_containers(settings) as client:
-            await Copier(client, await client.find(request.container), _unpack).copy(request)
+            copier = Copier(
+                client, await client.find(request.container), _unpack, stdin=sys.stdin.buffer, stdout=sys.stdout.buffer
+            )
+            await copier.copy(request)
         return 0
 
     def remote(task: str) -> int:

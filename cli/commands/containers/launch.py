@@ -26,6 +26,7 @@ from pyswarm.cli.library.containers.standalone import (
     start_standalone,
     wait_for_lab_ports,
 )
+from pyswarm.cli.progress.pull import PullLines
 from pyswarm.cli.settings import Settings
 from pyswarm.common.docker_api.failed_start import failed_start_status, in_docker_wording
 from pyswarm.common.values.detach_keys import DetachKeys, parse_keys
@@ -42,7 +43,7 @@ def create_and_start(settings: Settings, /, image: str, command: Sequence[str], 
         keys, streams = parse_keys(flags["detach_keys"]), attached_streams(flags)
         spec = _spec_of(flags, image, command)
         _check_terminal(spec.container_spec.tty, streams)
-        container_id = run(create_standalone(settings, spec, flags))
+        container_id = run(_create(settings, spec, flags))
         if streams.isdisjoint(STREAMS[1:]):
             click.echo(container_id)
         if not streams:
@@ -52,7 +53,7 @@ def create_and_start(settings: Settings, /, image: str, command: Sequence[str], 
 
 
 def create_container(settings: Settings, /, image: str, command: Sequence[str], **flags: Any) -> None:
-    click.echo(run(create_standalone(settings, _spec_of(flags, image, command), flags)))
+    click.echo(run(_create(settings, _spec_of(flags, image, command), flags)))
 
 
 @click.command(cls=Command, help="Start one or more created or stopped containers. They keep their files and logs.")
@@ -99,10 +100,23 @@ def _docker_exit_status() -> Iterator[None]:
         raise click.exceptions.Exit(failed_start_status(error)) from error
 
 
-# -- create
+async def _create(settings: Settings, spec: StandaloneSpec, flags: Flags) -> str:
+    lines = PullLines()
 
+    def on_pull(progress: pb.PullProgress) -> None:
+        for line in lines.lines_for(progress.layer, progress.status, progress.current_bytes, progress.total_bytes):
+            if not flags["quiet"] and not progress.HasField("image"):
+                echo_stderr(line)
 
-# -- start
+    return await create_standalone(
+        settings,
+        spec,
+        pull_policy=flags["pull"] or "missing",
+        platform=flags["platform"] or "",
+        id_file=flags["cidfile"],
+        on_pull=on_pull,
+        quiet=flags["quiet"],
+    )
 
 
 def _check_terminal(has_terminal: bool, streams: Collection[str]) -> None:

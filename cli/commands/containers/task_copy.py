@@ -1,5 +1,7 @@
 """Copy files between this machine and a task on any node, through a manager."""
 
+import sys
+
 from pyswarm.cli.client.relay import connect_relay
 from pyswarm.cli.client.tasks.task_files import TaskFiles
 from pyswarm.cli.commands.containers.task_streams import run_stream
@@ -15,7 +17,10 @@ def copy_with_task(settings: Settings, request: Copy, *, container: str = "") ->
         if not request.is_download:
             settings.announce_context()
         async with connect_relay(settings, container=container) as relay:
-            await Copier(TaskFiles(relay), request.container, unpack_untrusted).copy(request)
+            copier = Copier(
+                TaskFiles(relay), request.container, unpack_untrusted, stdin=sys.stdin.buffer, stdout=sys.stdout.buffer
+            )
+            await copier.copy(request)
         return 0
 
     return run_stream(copy_files())

@@ -10,7 +10,7 @@ from pyswarm.cli.commands.shared import (
     collect_failures,
     echo_list,
 )
-from pyswarm.cli.library.images.cluster_images import cluster_images_stub
+from pyswarm.cli.library.images.cluster_images import cluster_images_stub, push_to_cluster
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.images.cluster_images import COLUMNS, cluster_image_rows
 from pyswarm.cli.view.images.local_images import (
@@ -42,3 +42,11 @@ async def remove_from_cluster(settings: Settings, names: Sequence[str]) -> list[
                 click.echo(f"No longer kept: {image.reference}")
 
         return await collect_failures(names, remove)
+
+
+async def push_and_echo(settings: Settings, name: str, *, quiet: bool) -> None:
+    def on_kept(holder: str) -> None:
+        if not quiet:
+            click.echo(f"{holder}: Kept")
+
+    click.echo(await push_to_cluster(settings, name, on_kept))

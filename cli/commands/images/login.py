@@ -7,13 +7,12 @@ import click
 
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.local.local_only import require_local_node
-from pyswarm.cli.client.run import run
+from pyswarm.cli.client.run import run, run_with
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.shared import echo_list, format_option
 from pyswarm.cli.library.images.logins import (
     check_login_access,
-    log_in_cluster,
     log_in_node,
     log_out_cluster,
     log_out_node,
@@ -83,10 +82,18 @@ def login(
         click.echo(f"This node will log in to {host} with its machine identity.")
     elif cluster:
         host = parse_registry(address)
-        run(log_in_cluster(settings, host, _prompt_login(username, password, password_stdin=password_stdin)))
+        secret = _prompt_login(username, password, password_stdin=password_stdin)
+        is_verified = run_with(connect(settings), lambda client: client.set_registry_login(host, secret))
+        _echo_saved(host, is_verified=is_verified, verifier="the leader")
     else:
         host = normalize_registry(address)
-        log_in_node(settings, host, _prompt_login(username, password, password_stdin=password_stdin))
+        secret = _prompt_login(username, password, password_stdin=password_stdin)
+        _echo_saved(host, is_verified=run(log_in_node(settings, host, secret)), verifier="this node")
+
+
+def _echo_saved(host: str, *, is_verified: bool, verifier: str) -> None:
+    unverified = f"Saved the login for {host} without verifying it: {verifier}'s runtime is not running."
+    click.echo("Login Succeeded" if is_verified else unverified)
 
 
 def _require_node(settings: Settings) -> None:

@@ -9,7 +9,7 @@ from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.confirmation import InScript, confirm, force_or_yes_option
 from pyswarm.cli.commands.images.build_cache import cache_records
-from pyswarm.cli.commands.shared import echo_each_failure, parse_filters, prune_filter_option
+from pyswarm.cli.commands.shared import echo_deleted, echo_each_failure, parse_filters, prune_filter_option
 from pyswarm.cli.library.images.pruning import remove_images
 from pyswarm.cli.settings import Settings
 from pyswarm.common.docker_api.prune import (
@@ -28,7 +28,8 @@ def prune(settings: Settings, everything: bool, yes: bool, filters: Sequence[str
     parsed_filters = parse_filters(filters, IMAGE_FILTERS)
     description = "all unused images" if everything else "all dangling images"
     confirm(f"This will remove {description}.", yes=yes, in_script=InScript.READ_ANSWER)
-    freed, failures = run(remove_images(settings, parsed_filters, everything=everything))
+    removed, freed, failures = run(remove_images(settings, parsed_filters, everything=everything))
+    echo_deleted("Images", removed)
     click.echo(f"Total reclaimed space: {size(freed)}")
     if cached_bytes := cache_totals(run(cache_records(settings))).reclaimable_bytes:
         click.echo(f"The build cache holds another {size(cached_bytes)}: `pyswarm builder prune` frees it.", err=True)

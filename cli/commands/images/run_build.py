@@ -84,22 +84,26 @@ def run_build(settings: Settings, options: BuildOptions) -> None:
         file_archives = [archive for output, archive in archives.items() if output.kind != "docker"]
 
         if settings.context is None:
-            result = run(build_on_node(settings, request, inputs, display, file_archives))
+            result = run(display.follow(build_on_node(settings, request, inputs, display.update, file_archives)))
         else:
-            from pyswarm.cli.library.images.remote_builds import build_in_cluster, store_in_cluster, with_logins
+            from pyswarm.cli.commands.images.remote_builds import build_in_cluster
+            from pyswarm.cli.library.images.lab_builds import store_in_cluster, with_logins
 
             if is_in_cluster:
                 result = run(build_in_cluster(settings, request, inputs, display))
             else:
                 # The context reaches the node itself, which builds as it would for a local command.
                 inputs = with_logins(settings, request, inputs)
-                result = run(build_on_node(settings, request, inputs, display, file_archives))
+                result = run(display.follow(build_on_node(settings, request, inputs, display.update, file_archives)))
                 if result.names and not pushes:
                     run(store_in_cluster(settings, result.names))
 
         _finish_outputs(settings, result, archives)
 
-    digest = run(push_built(settings, result.names, display)) if pushes else result.digest
+    def on_pushed(reference: str) -> None:
+        display.echo([f"pushed {reference}"] if display.mode != "quiet" else ())
+
+    digest = run(push_built(settings, result.names, on_pushed)) if pushes else result.digest
     _report_result(options, outputs, result, digest)
 
 

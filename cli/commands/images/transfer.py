@@ -50,9 +50,9 @@ def push(settings: Settings, cluster: bool, all_tags: bool, quiet: bool, compres
     if cluster:
         if all_tags:
             raise InvalidArgument("--all-tags cannot be used with --cluster", remedy="Push each tag separately.")
-        from pyswarm.cli.library.images.cluster_images import push_to_cluster
+        from pyswarm.cli.commands.images.cluster_images import push_and_echo
 
-        run(push_to_cluster(settings, reference, quiet=quiet))
+        run(push_and_echo(settings, reference, quiet=quiet))
         return
 
     async def push_image() -> None:
@@ -99,7 +99,7 @@ def load(settings: Settings, file: str | None, quiet: bool) -> None:
             loaded, lone_tags = run(load_from(archive))
         else:
             from pyswarm.cli.commands.images.remote_builds import load_into_cluster
-            from pyswarm.cli.library.images.remote_builds import store_in_cluster
+            from pyswarm.cli.library.images.lab_builds import store_in_cluster
 
             if not reaches_node(settings):
                 run(load_into_cluster(settings, archive, quiet=quiet))

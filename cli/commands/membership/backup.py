@@ -105,11 +105,11 @@ def restore(
         **restored_ca_options(external_ca),
     }
     if file is not None:
-        run(restore_cluster(settings, Path(file).absolute(), key, options))
+        click.echo(run(restore_cluster(settings, Path(file).absolute(), key, options)))
         return
     assert target_url is not None, "one of the two was given"
     credentials = b"" if credentials_file is None else read_bytes(credentials_file, max_bytes=SMALL_FILE_BYTES_MAX)
     with tempfile.TemporaryDirectory(prefix="pyswarm-restore-") as directory:
         path = Path(directory, "cluster-backup")
         downloaded = run(download_backup(target_url, path, key=key, credentials=credentials, snapshot_id=snapshot))
-        run(restore_cluster(settings, path, key, {**options, **downloaded}))
+        click.echo(run(restore_cluster(settings, path, key, {**options, **downloaded})))

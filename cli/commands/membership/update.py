@@ -140,9 +140,9 @@ def update(
         if key is not None:
             click.echo(f"\n{how_to_unlock(key)}")
     if changes_encryption:
-        run(update_encryption(settings, is_on=data_path_encryption, rotates_keys=rotate_data_path_keys))
+        _update_encryption(settings, is_on=data_path_encryption, rotates_keys=rotate_data_path_keys)
     if default_userns:
-        run(update_default_userns(settings, AUTO if default_userns == AUTO else ""))
+        _update_default_userns(settings, AUTO if default_userns == AUTO else "")
     if floating_address is not None:
         run(_update_floating_address(settings, floating_address))
 
@@ -153,6 +153,29 @@ def _constraints(texts: Sequence[str]) -> tuple[str, ...]:
     for text in constraints:
         parse_constraint(text)
     return constraints
+
+
+def _update_encryption(settings: Settings, *, is_on: bool | None, rotates_keys: bool) -> None:
+    warnings = run(update_encryption(settings, is_on=is_on, rotates_keys=rotates_keys))
+    if is_on:
+        click.echo(
+            "Each path between two nodes is encrypted once a probe has passed. `pyswarm node ls` shows problems."
+        )
+    elif is_on is not None:
+        click.echo("Traffic between nodes is no longer encrypted, except on networks with `--opt encrypted`.")
+    if rotates_keys:
+        click.echo("The nodes replace their keys one after the other. `pyswarm node inspect --pretty` shows each key.")
+    echo_warnings(warnings)
+
+
+def _update_default_userns(settings: Settings, value: str) -> None:
+    run(update_default_userns(settings, value))
+    condition = "unless they opt out or have a conflicting setting, such as privileged" if value else "only if they ask"
+    click.echo(
+        f"New services get a user namespace {condition}. Nothing was "
+        "restarted: existing ones follow with the next deploy of their stack, or with "
+        f"`pyswarm service update --userns {value or OF_THE_NODE} SERVICE`."
+    )
 
 
 async def _update_floating_address(settings: Settings, address: str) -> None:

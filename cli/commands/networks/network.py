@@ -16,6 +16,7 @@ from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.confirmation import InScript, confirm, force_or_yes_option
 from pyswarm.cli.commands.shared import (
     collect_failures,
+    echo_deleted,
     echo_each_failure,
     echo_list,
     echo_warnings,
@@ -180,4 +181,4 @@ def prune(settings: Settings, yes: bool, filters: Sequence[str]) -> None:
         yes=yes,
         in_script=InScript.READ_ANSWER,
     )
-    run(remove_unused_networks(settings, criteria))
+    run(remove_unused_networks(settings, criteria, lambda names: echo_deleted("Networks", names)))

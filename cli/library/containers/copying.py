@@ -7,7 +7,6 @@ reads and writes the container's files.
 import os
 import posixpath
 import stat
-import sys
 import tarfile
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -46,10 +45,15 @@ class _Unpack(Protocol):
 
 
 class Copier:
-    def __init__(self, client: _Files, container_id: str, unpack: _Unpack) -> None:
+    def __init__(
+        self, client: _Files, container_id: str, unpack: _Unpack, *, stdin: IO[bytes], stdout: IO[bytes]
+    ) -> None:
+        """`stdin` and `stdout` are the archives that the path `-` stands for."""
         self._client = client
         self._id = container_id
         self._unpack = unpack
+        self._stdin = stdin
+        self._stdout = stdout
 
     async def copy(self, request: Copy) -> None:
         if request.is_download:
@@ -64,7 +68,7 @@ class Copier:
         archive = self._client.read_files(self._id, source, follow=follow)
         if target == "-":
             async for chunk in archive:
-                sys.stdout.buffer.write(chunk)
+                self._stdout.write(chunk)
             return
         source_stat = await self._client.stat_file(self._id, source, follow=follow)
         if source_stat is None:
@@ -96,7 +100,7 @@ class Copier:
         Files keep their numeric uid and gid. Docker does the same, contrary to its manual.
         """
         if source == "-":
-            await self._client.write_files(self._id, target, sys.stdin.buffer)
+            await self._client.write_files(self._id, target, self._stdin)
             return
         source_path = os.path.realpath(source) if follow else source
         is_directory = stat.S_ISDIR(os.lstat(source_path).st_mode)

@@ -9,8 +9,8 @@ from typing import NamedTuple
 from msgspec import Struct, json
 from msgspec.structs import replace
 
+from pyswarm.cli import notices
 from pyswarm.cli.client.tasks.containers import ContainersClient
-from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.settings import Settings
 from pyswarm.common.clients.container_lookup import TaskNotHere
 from pyswarm.common.docker_api.container_state import ContainerView
@@ -128,7 +128,7 @@ async def _wait_until_started(settings: Settings, client: ContainersClient, init
             )
         if not has_notified:
             has_notified = True
-            echo_stderr(f"Waiting for task {initial.name} to start.")
+            notices.note(f"Waiting for task {initial.name} to start.")
         await asyncio.sleep(POLL_SECONDS)
         accepted = read_accepted_tasks(settings.paths).get(task_id)
 

@@ -1,53 +1,57 @@
 """Create and start standalone containers on this node."""
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
 
+from pyswarm.cli import notices
 from pyswarm.cli.client.local.local_only import lab_host
 from pyswarm.cli.client.local.runtime import RuntimeClient, connect_runtime
 from pyswarm.cli.client.local.standalone import StandaloneClient, connect_standalone
 from pyswarm.cli.client.local.worker import have_served
 from pyswarm.cli.client.tasks.containers import connect_containers
-from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
-from pyswarm.cli.progress.pull import PullLines
 from pyswarm.cli.settings import Settings
 from pyswarm.common.rules.node_support.kernel_support import warnings_of
 from pyswarm.common.values.container_name import is_standalone_config
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, Reason
 from pyswarm.proto.model.standalone import StandaloneSpec
+from pyswarm.proto.v1.runtime_pb2 import PullProgress
 
-Flags = Mapping[str, Any]
 
-
-async def create_standalone(settings: Settings, spec: StandaloneSpec, flags: Flags) -> str:
-    image, pull_policy = spec.container_spec.image, flags["pull"] or "missing"
+async def create_standalone(
+    settings: Settings,
+    spec: StandaloneSpec,
+    *,
+    pull_policy: str,
+    platform: str,
+    id_file: str | None,
+    on_pull: Callable[[PullProgress], None],
+    quiet: bool,
+) -> str:
+    """Return the container's id. `pull_policy` is "missing", "always" or "never"."""
+    image = spec.container_spec.image
     async with connect_standalone(settings) as standalone, connect_runtime(settings) as runtime:
-        with _id_file(flags["cidfile"]) as write_id:
+        with _id_file(id_file) as write_id:
             if pull_policy == "always":
-                await _pull(runtime, image, flags)
+                await _pull(runtime, image, platform, on_pull)
             try:
                 created = await standalone.create(spec)
             except NotFound as error:
                 if pull_policy != "missing" or error.reason != Reason.IMAGE_NOT_FOUND:
                     raise
-                if not flags["quiet"]:
-                    echo_stderr(f"Unable to find image '{image}' locally")
-                await _pull(runtime, image, flags)
+                if not quiet:
+                    notices.note(f"Unable to find image '{image}' locally")
+                await _pull(runtime, image, platform, on_pull)
                 created = await standalone.create(spec)
             write_id(created.container.id)
         kernel_warnings = warnings_of(spec.container_spec.tuning, spec.limits, await runtime.kernel_lacks())
-    echo_warnings([*created.warnings, *kernel_warnings])
+    notices.warn_each([*created.warnings, *kernel_warnings])
     return created.container.id
 
 
-async def _pull(runtime: RuntimeClient, image: str, flags: Flags) -> None:
-    lines = PullLines()
-    async for progress in runtime.pull(image, platform=flags["platform"] or ""):
-        for line in lines.lines_for(progress.layer, progress.status, progress.current_bytes, progress.total_bytes):
-            if not flags["quiet"] and not progress.HasField("image"):
-                echo_stderr(line)
+async def _pull(runtime: RuntimeClient, image: str, platform: str, on_pull: Callable[[PullProgress], None]) -> None:
+    async for progress in runtime.pull(image, platform=platform):
+        on_pull(progress)
 
 
 @contextmanager
@@ -90,7 +94,7 @@ async def wait_for_lab_ports(settings: Settings, standalone: StandaloneClient, c
     except NotFound:
         return  # it has exited, and was removed
     if ports := sorted({f"{binding.host_port}/{binding.protocol}" for binding in bindings}):
-        echo_warnings(host.container_port_warnings(ports))
+        notices.warn_each(host.container_port_warnings(ports))
 
 
 async def standalone_id(settings: Settings, name: str, alternative: str) -> str:

@@ -17,7 +17,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import IO, Final
 
-from pyswarm.cli.commands.shared import echo_warnings
+from pyswarm.cli import notices
 from pyswarm.common.sudo import sudo_command
 from pyswarm.common.tar_stream import TarReader
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
@@ -48,7 +48,7 @@ async def unpack_untrusted(archive: AsyncIterator[bytes], source: str, directory
                 destination.unlink()
             staged.replace(destination)
     extractor.finish_directories(directory)
-    echo_warnings(extractor.warnings)
+    notices.warn_each(extractor.warnings)
 
 
 def entry_parts(path: str, name: str, *, is_windows: bool) -> Parts:

@@ -1,11 +1,10 @@
-"""Build one image on this node, and save or push it. remote_builds.py builds through a context."""
+"""Build one image on this node, and save or push it. lab_builds.py adds what a lab's host needs."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import IO
 
 from pyswarm.cli.client.builds.build import Offered, build_image
 from pyswarm.cli.client.local.runtime import connect_runtime
-from pyswarm.cli.progress.build_display import BuildDisplay
 from pyswarm.cli.settings import Settings
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.v1 import build_pb2 as pb
@@ -24,7 +23,7 @@ async def build_on_node(
     settings: Settings,
     request: pb.BuildRequest,
     inputs: Offered,
-    display: BuildDisplay,
+    on_progress: Callable[[pb.BuildOutput], None],
     archives: Sequence[IO[bytes]],
 ) -> pb.BuildResult:
     def on_output(output: pb.BuildOutput) -> None:
@@ -32,9 +31,9 @@ async def build_on_node(
             for archive in archives:
                 archive.write(output.exported)
         else:
-            display.update(output)
+            on_progress(output)
 
-    return await display.follow(build_image(settings, request, inputs, on_output))
+    return await build_image(settings, request, inputs, on_output)
 
 
 async def save_built(settings: Settings, result: pb.BuildResult, archive: IO[bytes]) -> None:
@@ -43,11 +42,12 @@ async def save_built(settings: Settings, result: pb.BuildResult, archive: IO[byt
             archive.write(chunk)
 
 
-async def push_built(settings: Settings, names: Sequence[str], display: BuildDisplay) -> str:
+async def push_built(settings: Settings, names: Sequence[str], on_pushed: Callable[[str], None]) -> str:
+    """Return the digest. `on_pushed` receives each NAME@DIGEST."""
     digest = ""
     async with connect_runtime(settings) as runtime:
         for name in names:
             async for step in runtime.push(name, all_tags=False, compression="gzip"):
                 digest = step.digest or digest
-            display.echo([f"pushed {name}@{digest}"] if display.mode != "quiet" else ())
+            on_pushed(f"{name}@{digest}")
     return digest

@@ -1,11 +1,9 @@
 """Push this node's images to the cluster, which stores them on several nodes."""
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Any
-
-import click
 
 from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.local.local_only import own_node_record
@@ -29,8 +27,11 @@ async def image_offers(settings: Settings, client: ControlClient) -> AsyncIterat
         yield ImageOffers(runtime=runtime, manager=client.channel, node_id=node.node_id if node is not None else "")
 
 
-async def push_to_cluster(settings: Settings, name: str, *, quiet: bool) -> None:
-    """Wait until all image holders have the image. Raises Unavailable on timeout; the holders keep trying."""
+async def push_to_cluster(settings: Settings, name: str, on_kept: Callable[[str], None]) -> str:
+    """Wait until all image holders have the image, and return its reference. `on_kept` receives each holder's name.
+
+    Raises Unavailable on timeout; the holders keep trying.
+    """
     async with connect(settings) as client, image_offers(settings, client) as offers:
         image, reported = await offers.push(name), set[str]()
         try:
@@ -40,9 +41,9 @@ async def push_to_cluster(settings: Settings, name: str, *, quiet: bool) -> None
                 ):
                     image = update
                     for holder in image.keepers:
-                        if holder.has_it and holder.node_id not in reported and not quiet:
+                        if holder.has_it and holder.node_id not in reported:
                             reported.add(holder.node_id)
-                            click.echo(f"{holder.name}: Kept")
+                            on_kept(holder.name)
                     if not _pending_holders(image):
                         break
         except TimeoutError as error:
@@ -52,7 +53,7 @@ async def push_to_cluster(settings: Settings, name: str, *, quiet: bool) -> None
                 remedy="Check that the nodes can reach each other on TCP port 7947. Run `pyswarm image ls --cluster` "
                 "to see the progress.",
             ) from error
-    click.echo(image.reference)
+    return image.reference
 
 
 def _pending_holders(image: pb.ClusterImageStatus) -> list[str]:

@@ -2,13 +2,10 @@
 
 import os
 
-import click
-
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.local.local_only import require_inside_node
 from pyswarm.cli.client.local.local_socket import is_served
 from pyswarm.cli.client.local.runtime import connect_runtime
-from pyswarm.cli.client.run import run
 from pyswarm.cli.settings import Settings
 from pyswarm.common.node.logins.registry_logins import MACHINE_IDENTITY, read_logins, write_logins
 from pyswarm.common.sudo import sudo_remedy
@@ -29,29 +26,18 @@ def check_login_access(settings: Settings, *, writes: bool) -> None:
         )
 
 
-def log_in_node(settings: Settings, host: str, credentials: Login) -> None:
+async def log_in_node(settings: Settings, host: str, credentials: Login) -> bool:
+    """Return whether the login was verified, which needs the runtime."""
     file = settings.paths.registry_logins
     logins = read_logins(file)
     is_verified = is_served(settings.paths.runtime_socket)
     if is_verified:
-        run(_verify_login(settings, host, credentials))
+        async with connect_runtime(settings) as runtime:
+            await runtime.check_login(host, credentials.password)
     logins.setdefault("auths", {})[login_key(host)] = {"auth": credentials.password}
     logins.get(MACHINE_IDENTITY, {}).pop(host.lower(), None)  # it would take precedence
     write_logins(file, logins)
-    unverified = f"Saved the login for {host} without verifying it: this node's runtime is not running."
-    click.echo("Login Succeeded" if is_verified else unverified)
-
-
-async def _verify_login(settings: Settings, registry: str, credentials: Login) -> None:
-    async with connect_runtime(settings) as runtime:
-        await runtime.check_login(registry, credentials.password)
-
-
-async def log_in_cluster(settings: Settings, host: str, credentials: Login) -> None:
-    async with connect(settings) as client:
-        is_verified = await client.set_registry_login(host, credentials)
-    unverified = f"Saved the login for {host} without verifying it: the leader's runtime is not running."
-    click.echo("Login Succeeded" if is_verified else unverified)
+    return is_verified
 
 
 def log_out_node(settings: Settings, host: str) -> bool:

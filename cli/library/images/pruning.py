@@ -1,10 +1,9 @@
 """Remove this node's unused images."""
 
-import click
-
 from pyswarm.cli.client.local.node_files import node_file_reader
 from pyswarm.cli.client.local.runtime import connect_runtime, report_event
 from pyswarm.cli.client.tasks.containers import connect_containers
+from pyswarm.cli.library.pruning import Pruned
 from pyswarm.cli.settings import Settings
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.filters import Filters
@@ -13,9 +12,8 @@ from pyswarm.common.node.kept_images import read_kept_images
 from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError
 
 
-async def remove_images(settings: Settings, filters: Filters, *, everything: bool) -> tuple[int, list[SwarmError]]:
-    """Remove the matching images; return the bytes that this freed, and the failures."""
-    freed, lines = 0, ["Deleted Images:"]
+async def remove_images(settings: Settings, filters: Filters, *, everything: bool) -> Pruned:
+    freed, lines = 0, list[str]()
     failures: list[SwarmError] = []
     async with connect_containers(settings) as containers, connect_runtime(settings) as runtime:
         used_ids, images = await containers.used_images(), await runtime.image_details()
@@ -35,6 +33,4 @@ async def remove_images(settings: Settings, filters: Filters, *, everything: boo
             ]
             freed += removed.freed_bytes
     await report_event(settings, prune_event("image", freed))
-    if lines[1:]:
-        click.echo("\n".join([*lines, ""]))
-    return freed, failures
+    return Pruned(lines, freed, failures)

@@ -5,12 +5,11 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-import click
 import msgspec
 
+from pyswarm.cli import notices
 from pyswarm.cli.client.local.daemon import ensure_running
 from pyswarm.cli.client.local.supervisor import ask
-from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.cluster.after_restore import missing_images_step, paused_automation_text
 from pyswarm.cli.view.cluster.membership import restored, stranded_volumes_text
@@ -32,13 +31,13 @@ async def download_backup(url: str, path: Path, *, key: str, credentials: bytes,
     check_target_url(url)
     repository = ClusterRepository(url, key=key, credentials=parse_credentials(credentials))
     downloaded, source = await repository.download(path, snapshot_id)
-    echo_stderr(f"downloaded backup {downloaded.short_id} of cluster {source.cluster_id}, made {_age(downloaded)}")
+    notices.note(f"downloaded backup {downloaded.short_id} of cluster {source.cluster_id}, made {_age(downloaded)}")
     options = {"target_name": source.target_name, "target_url": url}
 
     try:
         saved = await _find_saved_images(repository, downloaded, path.with_name("whole-backup"))
     except SwarmError as error:
-        echo_warnings([f"failed to check the backup's images; the state is restored anyway: {error}"])
+        notices.warn(f"failed to check the backup's images; the state is restored anyway: {error}")
         return options
     if saved is None:
         return options
@@ -59,16 +58,16 @@ async def _find_saved_images(repository: ClusterRepository, backup: ResticSnapsh
     whole = newest_whole_backup(older, blobs)
     incomplete = f"backup {backup.short_id} is incomplete: the target lacks some of its images"
     if whole is None:
-        echo_warnings([f"{incomplete}. No earlier backup is whole."])
+        notices.warn(f"{incomplete}. No earlier backup is whole.")
         return SavedImages(digests)
 
-    echo_warnings(
+    notices.warn_each(
         [f"{incomplete}. The newest whole backup is {whole.short_id}, made {_age(whole)}, without the later changes."]
     )
     try:
         await repository.download(path, whole.id)
     except SwarmError as error:
-        echo_warnings([f"failed to read backup {whole.short_id}, so no service can use its images: {error.message}"])
+        notices.warn(f"failed to read backup {whole.short_id}, so no service can use its images: {error.message}")
         return SavedImages(digests)
     return SavedImages(digests, str(path))
 
@@ -77,13 +76,14 @@ def _age(backup: ResticSnapshot) -> str:
     return ago(backup.created_at, SYSTEM_CLOCK.now()).lower()
 
 
-async def restore_cluster(settings: Settings, path: Path, key: str, options: Mapping[str, Any]) -> None:
+async def restore_cluster(settings: Settings, path: Path, key: str, options: Mapping[str, Any]) -> str:
+    """Return a report of what was restored, and of the steps that remain."""
     await ensure_running(settings)
     reply = await ask(
         settings,
         "restore",
         timeout_seconds=RESTORE_TIMEOUT_SECONDS,
-        say=echo_stderr,
+        say=notices.note,
         file=str(path),
         key=key,
         **options,
@@ -100,4 +100,4 @@ async def restore_cluster(settings: Settings, path: Path, key: str, options: Map
     ]
     without_images = msgspec.convert(reply.get("services_without_images", ()), list[ServiceWithoutImages])
     steps = steps_after_restore(reply.get("targets", ()), backed_up, missing_images_step(without_images))
-    click.echo(summary + stranded_volumes_text(stranded) + steps + paused_automation_text(reply.get("automation", {})))
+    return summary + stranded_volumes_text(stranded) + steps + paused_automation_text(reply.get("automation", {}))

@@ -1,9 +1,7 @@
 """Create, remove and prune networks. Each may be this node's or the cluster's."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-
-import click
 
 from pyswarm.cli.client.local.local_socket import is_served
 from pyswarm.cli.client.local.runtime import report_event
@@ -61,8 +59,13 @@ def _check_removable(name: str) -> None:
         raise FailedPrecondition(f"{name} is a pre-defined network and cannot be removed", remedy=remedy)
 
 
-async def remove_unused_networks(settings: Settings, filters: Filters) -> None:
-    """Remove and list the matching unused local networks; on a manager, also the cluster's."""
+async def remove_unused_networks(
+    settings: Settings, filters: Filters, on_removed: Callable[[Sequence[str]], None]
+) -> None:
+    """Remove the matching unused local networks; on a manager, also the cluster's.
+
+    `on_removed` receives their names at the end, also after a failure.
+    """
     removed: list[str] = []
 
     def unused(listing: NetworkList) -> list[Network]:
@@ -78,6 +81,5 @@ async def remove_unused_networks(settings: Settings, filters: Filters) -> None:
             async with connect_networks(settings) as client:
                 removed += await client.prune([network.id for network in unused(await client.networks())])
     finally:
-        if removed:
-            click.echo("\n".join(["Deleted Networks:", *removed, ""]))
+        on_removed(removed)
     await report_event(settings, prune_event("network", 0))

@@ -3,14 +3,12 @@
 import asyncio
 from collections.abc import Collection, Sequence
 
+from pyswarm.cli import notices
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.local.local_only import reaches_node
 from pyswarm.cli.client.networking.local_networks import connect_local_networks, found_here
 from pyswarm.cli.client.networking.networks import connect_networks, is_in_a_cluster, no_such_network
 from pyswarm.cli.client.networking.node_networks import LiveContainer, addresses_of, live_containers
-from pyswarm.cli.commands.shared import (
-    echo_warnings,
-)
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.networks import Json, membership_json, memberships_json
 from pyswarm.common.clients.network_lookup import local_or_cluster
@@ -101,5 +99,5 @@ async def _stored_networks(settings: Settings) -> Sequence[Network]:
         async with asyncio.timeout(MANAGER_TIMEOUT_SECONDS), connect_networks(settings, from_any_node=True) as client:
             return (await client.networks()).networks
     except (TimeoutError, SwarmError):
-        echo_warnings(["no manager responded, so the container's cluster networks are left out"])
+        notices.warn("no manager responded, so the container's cluster networks are left out")
         return ()

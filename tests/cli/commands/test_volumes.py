@@ -15,6 +15,7 @@ from pyswarm.cli.commands import confirmation, prune
 from pyswarm.cli.commands.images import prune as image_prune
 from pyswarm.cli.commands.volumes import history, remove
 from pyswarm.cli.flags.values import parse_mount
+from pyswarm.cli.library.images import pruning as image_pruning
 from pyswarm.common.node.kept_volumes import read_kept_volumes, write_kept_volumes
 from pyswarm.common.procfs import ProcessStat
 from pyswarm.proto.errors import FailedPrecondition, NotFound
@@ -218,7 +219,7 @@ def test_prune_keeps_a_volume_that_mounts_another_file_system(pyswarm: Any, runt
 def prune_steps(monkeypatch: pytest.MonkeyPatch) -> dict[str, AsyncMock]:
     """What `system prune` does besides removing volumes."""
     names = ("remove_containers", "remove_unused_networks", "remove_images", "_prune_safely")
-    steps = {name: AsyncMock(return_value=(0, [])) for name in names} | {"prune_cache": AsyncMock(return_value=0)}
+    steps = {name: AsyncMock(return_value=([], 0, [])) for name in names} | {"prune_cache": AsyncMock(return_value=0)}
     for name, step in steps.items():
         monkeypatch.setattr(prune, name, step)
     return steps
@@ -345,9 +346,10 @@ def test_image_prune_lists_what_it_deleted_and_what_the_cache_still_holds(
     connection = MagicMock()
     connection.__aenter__.return_value.send_removal.return_value = Mock(untagged=[], deleted=["i1"], freed_bytes=1)
     results = {"connect_containers": connection, "connect_runtime": connection, "select_images": [pb.Image(id="i1")]}
-    for name, result in (results | {"cache_totals": Mock(reclaimable_bytes=cached_bytes)}).items():
-        monkeypatch.setattr(image_prune, name, Mock(return_value=result))
-    for name in ("report_event", "cache_records"):
-        monkeypatch.setattr(image_prune, name, AsyncMock())
+    for name, result in results.items():
+        monkeypatch.setattr(image_pruning, name, Mock(return_value=result))
+    monkeypatch.setattr(image_pruning, "report_event", AsyncMock())
+    monkeypatch.setattr(image_prune, "cache_records", AsyncMock())
+    monkeypatch.setattr(image_prune, "cache_totals", lambda _: Mock(reclaimable_bytes=cached_bytes))
     result = pyswarm.run("image", "prune", "--force")
     assert ("deleted: i1" in result.out, "builder prune" in result.err) == (True, bool(cached_bytes))

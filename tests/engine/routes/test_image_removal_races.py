@@ -85,7 +85,7 @@ def client(request: pytest.FixtureRequest) -> str:
 
 async def prune_all(runtime: Runtime, client: str) -> None:
     if client == "cli":
-        _, failures = await remove_images(Settings(runtime.paths), Filters(), everything=True)
+        _, _, failures = await remove_images(Settings(runtime.paths), Filters(), everything=True)
         assert failures == []
     else:
         async with running_engine(runtime.paths) as engine:

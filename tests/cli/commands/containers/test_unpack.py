@@ -13,7 +13,7 @@ from tarfile import CHRTYPE, DIRTYPE, LNKTYPE, REGTYPE, SYMTYPE
 import pytest
 
 from pyswarm.cli.library.containers.unpack import entry_parts, unpack_untrusted
-from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.errors import InvalidArgument, SwarmWarning
 
 TOP = ("conf", DIRTYPE)
 
@@ -56,9 +56,11 @@ def outside(tmp_path: Path) -> Path:
 
 
 @pytest.mark.parametrize("keeps_owners", [False, pytest.param(True, marks=pytest.mark.kernel)])
-async def test_files_links_modes_and_times_arrive(target: Path, keeps_owners: bool, capsys: pytest.CaptureFixture):
+async def test_files_links_modes_and_times_arrive(target: Path, keeps_owners: bool):
     links = ("conf/hard", LNKTYPE, "conf/a"), ("conf/soft", SYMTYPE, "/usr/lib/modules")
-    await unpack(packed(TOP, ("conf/a", REGTYPE), *links, ("conf/null", CHRTYPE)), target, keeps_owners=keeps_owners)
+    archive = packed(TOP, ("conf/a", REGTYPE), *links, ("conf/null", CHRTYPE))
+    with pytest.warns(SwarmWarning, match="^skipped the special file conf/null$"):
+        await unpack(archive, target, keeps_owners=keeps_owners)
     conf = target / "conf"
     assert sorted(os.listdir(conf)) == ["a", "hard", "soft"]
     assert (conf / "a").read_text() == "new"
@@ -67,7 +69,6 @@ async def test_files_links_modes_and_times_arrive(target: Path, keeps_owners: bo
     for status in (conf.stat(), (conf / "a").stat()):
         assert (stat.S_IMODE(status.st_mode), status.st_mtime) == (0o750, 1000)
         assert status.st_uid == (33 if keeps_owners else os.getuid())
-    assert capsys.readouterr().err == "Warning: skipped the special file conf/null\n"
 
 
 @pytest.mark.parametrize(

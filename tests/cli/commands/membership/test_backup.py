@@ -11,8 +11,9 @@ import pytest
 from lib.fakes.live_manager import live_manager
 from lib.specs.builders import a_node
 
-from pyswarm.cli.commands.membership import backup
 from pyswarm.cli.library.cluster_backup import load_or_create_key
+from pyswarm.cli.library.membership import restore
+from pyswarm.cli.notices import Collector, listening
 from pyswarm.common.backup.backup_file import BackupReader, BackupWriter, parse_key
 from pyswarm.common.backup.cluster_repository import BackupSource
 from pyswarm.common.backup.missing_images import SavedImages
@@ -113,7 +114,7 @@ def test_a_retyped_key_gives_the_same_passwords_and_a_bad_key_file_is_named(tmp_
     ],
 )
 async def test_a_restore_names_the_newest_whole_backup_and_goes_on_without_it(
-    saved: str, unreadable: str, warning: str, has_whole_file: bool | None, tmp_path: Path, monkeypatch, capsys
+    saved: str, unreadable: str, warning: str, has_whole_file: bool | None, tmp_path: Path, monkeypatch
 ) -> None:
     """Each backup needs the image of its name, and `c` is restored."""
     backups = {id: ResticSnapshot(id, f"2026-01-0{day}T12:00Z", (f"needs={id}",)) for day, id in enumerate("abcd", 1)}
@@ -127,12 +128,13 @@ async def test_a_restore_names_the_newest_whole_backup_and_goes_on_without_it(
     repository.backups.return_value = list(backups.values())
     repository.images.blobs.return_value = {id: ResticSnapshot(id, "") for id in saved.split()}
     repository.images.blobs.side_effect = Unavailable("damaged") if unreadable == "images" else None
-    monkeypatch.setattr(backup, "ClusterRepository", lambda *_, **__: repository)
+    monkeypatch.setattr(restore, "ClusterRepository", lambda *_, **__: repository)
 
-    options = await backup._download("/target", tmp_path / "state", key="", credentials=b"", snapshot_id="c")
+    collector = Collector()
+    with listening(collector):
+        options = await restore.download_backup("/target", tmp_path / "state", key="", credentials=b"", snapshot_id="c")
 
-    errors = capsys.readouterr().err
-    assert warning in errors if warning else "Warning" not in errors
+    assert any(warning in problem.message for problem in collector.warnings) if warning else not collector.warnings
     assert options["target_name"] == "nas"
     assert ("saved_images_file" in options) == (has_whole_file is not None)
     if has_whole_file is not None:

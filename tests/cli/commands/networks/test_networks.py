@@ -17,6 +17,7 @@ from pyswarm.cli.client.run import run
 from pyswarm.cli.library.networks import inspection
 from pyswarm.cli.settings import Settings
 from pyswarm.common.values.resolv_conf import EMBEDDED_DNS_ADDRESS
+from pyswarm.proto.errors import SwarmWarning
 from pyswarm.proto.model.network_views import Endpoint, NetworkService, NetworkViewUpdate, Peer
 from pyswarm.proto.model.networks import NetworkReference, NetworkSpec, NetworkTrouble, Subnet, VirtualAddress
 from pyswarm.proto.model.objects import Network, Revision
@@ -170,7 +171,8 @@ def test_a_containers_networks_are_derived_from_its_addresses(
     back, bridge = {"back": ("10.0.16.2", 20, "fd00:1::2")}, {"bridge": ("172.30.0.2", 0, "")}
     assert [of(id) for id in ("t1", "plain", "own", "old")] == [back, bridge | back, {"host": ("", 0, "")}, {}]
     pyswarm.paths.manager_socket.unlink()
-    assert of("plain") == bridge
+    with pytest.warns(SwarmWarning, match="no manager responded"):
+        assert of("plain") == bridge
 
 
 def on_back(cluster: FakeControl) -> None:

@@ -1,19 +1,14 @@
-"""Build through a context: a node does the work, and the cluster stores the images.
-
-In a lab, the selected host does the work as for its own user, and then the cluster stores the images too.
-"""
+"""Build on a lab's host, which does the work as for its own user. Then the cluster stores the images too."""
 
 from collections.abc import Sequence
 from dataclasses import replace
 
+from pyswarm.cli import notices
 from pyswarm.cli.client.builds.build import Offered
 from pyswarm.cli.client.builds.registry_logins import find_callers_login
-from pyswarm.cli.client.builds.remote_build import RemoteBuilder
 from pyswarm.cli.client.control import connect
-from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.library.images.cluster_images import image_offers
 from pyswarm.cli.library.projects.building.dockerfile_reads import named_registries
-from pyswarm.cli.progress.build_display import BuildDisplay
 from pyswarm.cli.settings import Settings
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import SwarmError
@@ -22,26 +17,13 @@ from pyswarm.proto.v1 import build_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2
 
 
-async def build_in_cluster(
-    settings: Settings, request: pb.BuildRequest, inputs: Offered, display: BuildDisplay
-) -> pb.BuildResult:
-    settings.announce_context()
-    async with connect(settings) as client:
-        builder, registries = RemoteBuilder(settings, client), named_registries(request)
-        built = await display.follow(builder.build(request, inputs, display.update, registries=registries))
-    if display.mode != "quiet":
-        display.echo([f"built on {built.node_name} and stored in the cluster: {i.reference}" for i in built.images])
-    built.result.names[:] = [image.reference.partition("@")[0] for image in built.images]
-    return built.result
-
-
 def with_logins(settings: Settings, request: pb.BuildRequest, inputs: Offered) -> Offered:
     """Offer the user's logins to a lab's host, as to any node that builds for a context."""
 
     async def find_login(registry: str) -> runtime_pb2.RegistryLogin | None:
         if registry not in named_registries(request):
             return None
-        login = await find_callers_login(settings, registry, warn=lambda text: echo_warnings([text]))
+        login = await find_callers_login(settings, registry, warn=notices.warn)
         return None if login == ANONYMOUS else to_message(login, runtime_pb2.RegistryLogin)
 
     return replace(inputs, find_login=find_login)
@@ -54,4 +36,4 @@ async def store_in_cluster(settings: Settings, names: Sequence[str]) -> None:
             for name in names:
                 await offers.push(name)
     except SwarmError as error:
-        echo_warnings([f"the image is on the lab's host, but the cluster has not stored it: {error.message}"])
+        notices.warn(f"the image is on the lab's host, but the cluster has not stored it: {error.message}")
