@@ -4,12 +4,11 @@
 do, so they make the same checks. Their warnings go to the module `warnings`. They print nothing.
 """
 
-import asyncio
 import os
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Final, Literal
+from typing import Literal
 
 from msgspec.structs import replace
 
@@ -23,7 +22,6 @@ from pyswarm.cli.api.projects import ProjectSource, down_without_questions, load
 from pyswarm.cli.api.resources import ResourceClient
 from pyswarm.cli.api.stacks import StackClient
 from pyswarm.cli.client import control, event_following
-from pyswarm.cli.client.nodes.requirements import unmet_needs
 from pyswarm.cli.client.relay import RelayClient
 from pyswarm.cli.library.logs import LogBatch, LogGap, LogLine, LogQuery, incomplete_error, read_logs
 from pyswarm.cli.library.progress import NO_PROGRESS
@@ -31,8 +29,8 @@ from pyswarm.cli.library.projects.building.builds import ImageBuild
 from pyswarm.cli.library.projects.images import build_images, find_images
 from pyswarm.cli.library.projects.summary import Summary
 from pyswarm.cli.library.services.changes import plan_rollback, plan_scale
-from pyswarm.cli.library.services.image_pinning import pin_images
 from pyswarm.cli.library.services.job_spec import job_spec
+from pyswarm.cli.library.services.jobs import run_job
 from pyswarm.cli.library.up.down import DownResult, Removal
 from pyswarm.cli.library.up.plan import UpOptions
 from pyswarm.cli.library.up.result import UpResult
@@ -40,21 +38,14 @@ from pyswarm.cli.library.volumes.kept_warnings import warning_about_kept_files
 from pyswarm.cli.library.waits.services import prepare_goal, wait_for_goals
 from pyswarm.cli.records import ServiceRow
 from pyswarm.cli.settings import Settings, select_settings
-from pyswarm.common.clients.image_pinning import ALWAYS
 from pyswarm.common.clock import SYSTEM_CLOCK
-from pyswarm.common.concurrency.timeouts import wait_shielded
 from pyswarm.common.entropy import SYSTEM_ENTROPY
-from pyswarm.common.printable import escape_text
-from pyswarm.common.rules.convergence.model import Goal
 from pyswarm.common.rules.tasks.log_deduplication import split_into_lines
 from pyswarm.common.values.image_reference import parse_reference
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, OutcomeUnknown, SwarmError, Unavailable
-from pyswarm.proto.model.spec import ServiceSpec
+from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.v1.control_pb2 import ClusterEvent
 from pyswarm.proto.v1.logs_pb2 import LogMessage
 from pyswarm.proto.v1.runtime_pb2 import ExecConfig
-
-_FAILED_JOB_LINES: Final = 20
 
 
 @asynccontextmanager
@@ -372,63 +363,9 @@ class Client(StackClient, BackupClient, OnCallClient, ResourceClient):
         spec = job_spec(
             name, image, args, entrypoint=entrypoint, env=env, networks=networks, secrets=secrets, stack=stack
         )
-        (spec,) = await pin_images(self._settings, self, [spec], when=ALWAYS, logins={})
-        notices.warn_each(await unmet_needs(self, [spec]))
-        job_id = await self._create_job(spec)
-        is_kept = False
-        try:
-            return await self._wait_for_job(Goal(job_id, name))
-        except NotFound:
-            raise FailedPrecondition(
-                f"job {name} was removed before its result was read",
-                remedy="Pruning or removing a stack removes its jobs. Check what the job did before you run it again.",
-            ) from None
-        except Unavailable as error:
-            is_kept = True
-            error.remedy = f"The job remains. Check `pyswarm service ps {name}` before you run it again."
-            raise
-        finally:
-            if not is_kept:
-                await self._remove_job(name)
+        return await run_job(self._settings, self, spec, self._output)
 
-    async def _create_job(self, spec: ServiceSpec) -> str:
-        creation = asyncio.gather(self.create_service(spec))
-        try:
-            (job,) = await wait_shielded(creation)
-        except asyncio.CancelledError:
-            # Cancelling the call would not undo the write, and a removal that is sent now could overtake it.
-            await asyncio.wait([creation])
-            if isinstance(creation.exception(), Unavailable | None):
-                await self._remove_job(spec.name)
-            raise
-        except OutcomeUnknown as error:
-            error.remedy = f"The job may be running. Check `pyswarm service ps {spec.name}` before you run it again."
-            raise
-        return job.id
-
-    async def _remove_job(self, name: str) -> None:
-        """A failure is only a warning: it must not replace the job's result, or a cancellation."""
-        try:
-            with suppress(NotFound):
-                try:
-                    await self.remove_service(name)
-                except OutcomeUnknown:  # the leader was lost, and a removal is safe to repeat
-                    await self.remove_service(name)
-        except SwarmError as error:
-            notices.warn(f"failed to remove job {name}: {error.message}", remedy=f"Run `pyswarm service rm {name}`.")
-
-    async def _wait_for_job(self, goal: Goal) -> str:
-        try:
-            await wait_for_goals(self, [goal], NO_PROGRESS)
-        except FailedPrecondition as error:
-            # The error's own remedy is to inspect the job, which is about to be removed.
-            output = escape_text(await self._output(goal.service_id, tail=_FAILED_JOB_LINES))
-            raise FailedPrecondition(
-                f"{error.message}\n{output}".rstrip(), remedy="The job was removed. Fix the cause, and run it again."
-            ) from None
-        return await self._output(goal.service_id)
-
-    async def _output(self, service_id: str, *, tail: int | None = None) -> str:
+    async def _output(self, service_id: str, tail: int | None) -> str:
         await self.service(service_id)  # the logs of a job that was removed meanwhile are not its result
         lines = [line.data + b"\n" async for line in self.service_logs(service_id, tail=tail)]
         return b"".join(lines).decode(errors="replace")

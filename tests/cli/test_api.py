@@ -136,7 +136,7 @@ async def test_an_unconfirmed_job_is_named(client: Client, monkeypatch: pytest.M
 async def test_a_failed_removal_is_repeated_and_does_not_hide_the_output(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(client, "_wait_for_job", AsyncMock(return_value="done"))
+    monkeypatch.setattr("pyswarm.cli.library.services.jobs._wait_for_job", AsyncMock(return_value="done"))
     monkeypatch.setattr(client, "remove_service", AsyncMock(side_effect=[OutcomeUnknown("lost"), NoLeader("none")]))
     with pytest.warns(SwarmWarning, match="failed to remove job job-.*: none") as caught:
         assert await client.run_job(IMAGE) == "done"
