@@ -178,7 +178,8 @@ def _shorten(text: str) -> str:
     half = LINE_CHARACTERS_MAX // 2
     lines = text.split("\n", LINES_MAX)
     shortened = [f"{line[:half]} … {line[-half:]}" if len(line) > LINE_CHARACTERS_MAX else line for line in lines]
-    return "\n".join([*shortened[:LINES_MAX], "…"] if len(lines) > LINES_MAX else shortened)
+    result = "\n".join([*shortened[:LINES_MAX], "…"] if len(lines) > LINES_MAX else shortened)
+    return text if result == text else result  # a `Remedy` of several short lines keeps its parts
 
 
 class InvalidReference(InvalidArgument):

@@ -15,7 +15,7 @@ from pyswarm.cli.compose.trees import content_of
 from pyswarm.cli.kubernetes.kinds import KINDS, METADATA, WORKLOAD_KINDS
 from pyswarm.cli.kubernetes.reader import Reader, suggestion
 from pyswarm.cli.kubernetes.report import Report
-from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.errors import InvalidArgument, Option, Remedy
 
 DEFAULT_NAMESPACE = "default"
 HOOK_ANNOTATION = "helm.sh/hook"
@@ -218,7 +218,7 @@ def _remedy_for_kind(manifest: Manifest, is_built_in: bool) -> str:
     guess = suggestion(kind, KINDS, cutoff=0.87) if is_built_in else ""
     # A custom resource may be named like a built-in kind, whose objects must not be skipped.
     skip = manifest.subject if kind in KINDS else kind
-    return guess if guess.startswith("Did") else f"Remove it, or leave it out with --skip {skip}."
+    return guess if guess.startswith("Did") else Remedy("Remove it, or leave it out with ", Option("--skip", skip), ".")
 
 
 def _namespace(manifests: list[Manifest], requested: str) -> str:

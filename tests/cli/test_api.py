@@ -386,3 +386,12 @@ def test_service_restart_replaces_the_tasks_and_leaves_the_spec(pyswarm: Any, ma
     (after,) = manager.running("web")
     assert after.id != before.id
     assert pyswarm.ok("service", "inspect", "-f", "{{json .Spec}}", "web") == spec
+
+
+async def test_the_remedies_for_manifests_name_the_argument_that_skips(client: Client, tmp_path: Path) -> None:
+    file = tmp_path / "app.yaml"
+    file.write_text("---\n".join(f"apiVersion: a/v1\nkind: Own{n}\nmetadata: {{name: x}}\n" for n in range(12)))
+    with pytest.raises(InvalidArgument) as failure:
+        await client.deploy_stack("s", file)
+    assert 'leave it out with skip=["Own11"].' in failure.value.remedy
+    assert "--skip" not in failure.value.remedy

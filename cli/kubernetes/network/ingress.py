@@ -23,7 +23,7 @@ from pyswarm.cli.kubernetes.network.services import KubernetesService, ServicePo
 from pyswarm.cli.kubernetes.objects import Manifest, Manifests
 from pyswarm.cli.kubernetes.reader import Reader
 from pyswarm.common.values.routes import parse_host, parse_path
-from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.errors import InvalidArgument, Option, Remedy
 from pyswarm.proto.model.routes import RouteOptions
 
 INGRESS_SPEC = Fields(
@@ -154,7 +154,9 @@ def read_ingresses(manifests: Manifests, services: list[KubernetesService]) -> I
 
 def _report_unrouted(source: Reader, reason: str, *, is_protected: bool) -> None:
     if is_protected:
-        remedy = f"Correct that. If no other route leads to the same pages, use --skip {source.subject}."
+        remedy = Remedy(
+            "Correct that. If no other route leads to the same pages, use ", Option("--skip", source.subject), "."
+        )
         source.error("", f"has a password or an allow list, but cannot be routed: {reason}", remedy)
     else:
         source.warn("", f"is not routed: {reason}")
@@ -214,7 +216,8 @@ def _path(entry: Reader, host: str, backends: _Backends) -> IngressPath:
     try:
         path = parse_path(path, is_exact=is_exact)
     except InvalidArgument as error:
-        entry.error("path", f"is not supported: {error.message}", f"{error.remedy} Or use --skip {entry.subject}.")
+        remedy = Remedy(error.remedy, " Or use ", Option("--skip", entry.subject), ".")
+        entry.error("path", f"is not supported: {error.message}", remedy)
     if backends.options.is_protected and "+" in path:  # parse_path refuses the other operators of patterns
         entry.error("path", "is not supported: a protected path cannot be a pattern", "List its paths one by one.")
     backend = entry.child("backend", BACKEND)
@@ -249,7 +252,11 @@ def _service_port(backend: Reader, services: Mapping[str, KubernetesService]) ->
         backend.error(
             "",
             f"is Service/{name}, which selects one replica, but a route would lead to all replicas",
-            "Route to a Service that selects the whole StatefulSet, or leave the Ingress out with --skip.",
+            Remedy(
+                "Route to a Service that selects the whole StatefulSet, or leave the Ingress out with ",
+                Option("--skip"),
+                ".",
+            ),
         )
     ports = services[name].ports if name in services else ()
     return name, next((p for p in ports if requested in (p.name, p.port) and p.protocol == "tcp"), None)
@@ -300,7 +307,9 @@ def _refuse(annotations: Reader, key: str, ingress: Manifest) -> None:
     annotations.error(
         key,
         "is not supported: requests would not be rewritten, authenticated or filtered",
-        f"Do that in a proxy of your own, and leave the Ingress out with --skip {ingress.subject}.",
+        Remedy(
+            "Do that in a proxy of your own, and leave the Ingress out with ", Option("--skip", ingress.subject), "."
+        ),
     )
 
 

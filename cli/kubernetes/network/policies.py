@@ -15,6 +15,7 @@ from pyswarm.cli.kubernetes.reader import Reader
 from pyswarm.cli.kubernetes.selectors import PodIndex, label_selector
 from pyswarm.cli.kubernetes.workloads.workload import Workload
 from pyswarm.common.values.ports import PORT_MAX
+from pyswarm.proto.errors import Option, Remedy
 
 POLICY_SPEC = Fields(
     "NetworkPolicySpec",
@@ -117,7 +118,11 @@ def _refuse(spec: Reader, key: str, restriction: str) -> None:
     spec.error(
         key,
         f"{restriction}, which is not supported: all services of a stack can reach each other",
-        "If that is acceptable, use --skip NetworkPolicy; otherwise split the application into stacks.",
+        Remedy(
+            "If that is acceptable, use ",
+            Option("--skip", "NetworkPolicy"),
+            "; otherwise split the application into stacks.",
+        ),
     )
 
 

@@ -13,6 +13,7 @@ from pyswarm.cli.kubernetes.selectors import PodIndex, equality_selector
 from pyswarm.cli.kubernetes.workloads.workload import POD_INDEX_LABEL, POD_NAME_LABEL, Workload
 from pyswarm.common.specs.replica_alias import replica_alias
 from pyswarm.common.values.ports import PORT_MAX
+from pyswarm.proto.errors import Option, Remedy
 
 _EVERY_NODE = "published ports are open on every address of every node"
 _ANY_TASK = "connections go to the ready tasks on all nodes"
@@ -181,12 +182,14 @@ def _matching(
 
 
 def _selected(manifest: Manifest, spec: Reader, selected: list[str], pods: Mapping[str, Pod]) -> tuple[str, ...]:
-    labels, skip = spec.text_map("selector"), f"--skip {manifest.subject}"
+    labels, skip = spec.text_map("selector"), Option("--skip", manifest.subject)
     if spec.text("type") == "ExternalName":
-        spec.error("type", "ExternalName is not supported", f"Give its clients the external name, and use {skip}.")
+        spec.error(
+            "type", "ExternalName is not supported", Remedy("Give its clients the external name, and use ", skip, ".")
+        )
         return ()
     if not labels:
-        remedy = f"Add a selector, or give its clients the real address and use {skip}."
+        remedy = Remedy("Add a selector, or give its clients the real address and use ", skip, ".")
         spec.error("selector", "is missing: a Service without one is not supported", remedy)
         return ()
     if not selected:
@@ -233,7 +236,7 @@ def _replica_alias_key(manifest: Manifest, spec: Reader, service_type: str) -> s
         spec.error(
             "type",
             f"{service_type} is not supported for one replica: a published port would lead to all replicas",
-            f"Give the Service the type ClusterIP, or use --skip {manifest.subject}.",
+            Remedy("Give the Service the type ClusterIP, or use ", Option("--skip", manifest.subject), "."),
         )
     if spec.text("clusterIP") == "None":
         return "task_aliases"

@@ -19,6 +19,7 @@ from pyswarm.cli.kubernetes.reader import Reader
 from pyswarm.cli.kubernetes.selectors import PodIndex, label_selector
 from pyswarm.cli.kubernetes.workloads.workload import ORDINAL, Workload
 from pyswarm.common.specs.storage.volume_options import CLUSTER
+from pyswarm.proto.errors import Option, Remedy
 
 _NO_BLOCK_DEVICES = {"volumeMode": "Use Filesystem: raw block volumes are not supported."}
 _NO_CLONES = "Remove it, and restore the data into the volume: volumes start empty."
@@ -58,7 +59,10 @@ VOLUME_SPEC = Fields(
     warned=_ATTRIBUTES,
     refused={
         **_NO_BLOCK_DEVICES,
-        **dict.fromkeys(STORAGE_PLUGINS, "Use nfs or hostPath, or get a local volume with --skip PersistentVolume."),
+        **dict.fromkeys(
+            STORAGE_PLUGINS,
+            Remedy("Use nfs or hostPath, or get a local volume with ", Option("--skip", "PersistentVolume"), "."),
+        ),
     },
     defaults={"volumeMode": ("Filesystem",)},
 )

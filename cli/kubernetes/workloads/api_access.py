@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterator
 from pyswarm.cli.kubernetes.fields import Fields
 from pyswarm.cli.kubernetes.objects import Manifest, Manifests
 from pyswarm.cli.kubernetes.workloads.workload import Workload
+from pyswarm.proto.errors import Option, Remedy
 
 SUBJECT = Fields(
     "Subject", dict.fromkeys(("kind", "name", "namespace"), "compared with the pods' ServiceAccounts"), ("apiGroup",)
@@ -46,8 +47,11 @@ def check_api_access(manifests: Manifests, workloads: Collection[Workload]) -> N
             binding.root.error(
                 "",
                 f"gives a role to {bound[0].manifest.subject}{others}, which therefore needs the Kubernetes API",
-                f"There is no Kubernetes API here. If the application works without it, --skip {binding.kind} "
-                "deploys it anyway.",
+                Remedy(
+                    "There is no Kubernetes API here. If the application works without it, ",
+                    Option("--skip", binding.kind),
+                    " deploys it anyway.",
+                ),
             )
 
 
