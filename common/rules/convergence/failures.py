@@ -31,8 +31,15 @@ FAILURES_MAX = 3
 
 
 class WaitFailure(NamedTuple):
+    """`rollback_advice` is apart from `remedy`, because a release that undoes the update itself leaves it out."""
+
     reason: str
     remedy: str
+    rollback_advice: str = ""
+
+    @property
+    def full_remedy(self) -> str:
+        return f"{self.remedy} {self.rollback_advice}" if self.rollback_advice else self.remedy
 
 
 def update_failure(service: Service, observation: Observation, goal: Goal) -> WaitFailure | None:
@@ -50,7 +57,10 @@ def update_failure(service: Service, observation: Observation, goal: Goal) -> Wa
         current = (task for task in observation.tasks if task.spec_version == service.spec_version)
         if any(has_failed_for_good(service, task) for task in current):
             reason += f"; {NO_SERVER}"
-    return WaitFailure(reason, _update_remedy(service, observation, goal) + _undo_advice(service, goal))
+
+    failure = _with_update_remedy(reason, service, observation, goal)
+    undo_advice = _undo_advice(service, goal)
+    return WaitFailure(reason, failure.full_remedy + undo_advice) if undo_advice else failure
 
 
 def task_failure(service: Service, observation: Observation, facts: Assessment, goal: Goal) -> WaitFailure | None:
@@ -59,17 +69,19 @@ def task_failure(service: Service, observation: Observation, facts: Assessment, 
     if not reason:
         return None
 
+    remedy = _task_remedy(service, observation, goal)
     if update_since_request(service, goal) is UpdateState.COMPLETED:
-        advice = f" {rollback_advice(goal.name)}"
-    else:
-        advice = _undo_advice(service, goal)
-    return WaitFailure(reason, _task_remedy(service, observation, goal) + advice)
+        return WaitFailure(reason, remedy, _rollback_advice(goal.name))
+    return WaitFailure(reason, remedy + _undo_advice(service, goal))
 
 
 def earlier_pause_failure(service: Service, goal: Goal) -> WaitFailure:
     """Return the failure for an update that `was_already_paused`."""
     status = service.update_status
-    return WaitFailure(_describe_failed_update(status.state, status.message, goal), _pause_remedy(service, goal))
+    reason = _describe_failed_update(status.state, status.message, goal)
+    can_go_back = status.state is UpdateState.PAUSED and service.previous_spec is not None
+    advice = _rollback_advice(goal.name) if can_go_back and not was_only_renewed(service) else ""
+    return WaitFailure(reason, f"Resume it: `pyswarm service update --resume {goal.name}`.", advice)
 
 
 def update_since_request(service: Service, goal: Goal) -> UpdateState:
@@ -92,13 +104,7 @@ def was_already_paused(service: Service, observation: Observation, slots: Sequen
 
 def pause_warning(service: Service, goal: Goal) -> str:
     effect = ", so the slots that it has not reached run the last working version" if service.fallback_version else ""
-    return f"service {goal.name}: its update is paused{effect}\n{_pause_remedy(service, goal)}"
-
-
-def _pause_remedy(service: Service, goal: Goal) -> str:
-    resume = f"Resume it: `pyswarm service update --resume {goal.name}`."
-    can_go_back = service.update_status.state is UpdateState.PAUSED and service.previous_spec is not None
-    return f"{resume} {rollback_advice(goal.name)}" if can_go_back and not was_only_renewed(service) else resume
+    return f"service {goal.name}: its update is paused{effect}\n{earlier_pause_failure(service, goal).full_remedy}"
 
 
 def _describe_failed_update(update: UpdateState, message: str, goal: Goal) -> str:
@@ -117,17 +123,16 @@ def _task_remedy(service: Service, observation: Observation, goal: Goal) -> str:
     return failure_remedy(service, since_request) or logs_remedy(goal.name)
 
 
-def _update_remedy(service: Service, observation: Observation, goal: Goal) -> str:
+def _with_update_remedy(reason: str, service: Service, observation: Observation, goal: Goal) -> WaitFailure:
     problem = _lost_port(service, observation, goal)
     if problem is None:
-        return _task_remedy(service, observation, goal)
+        return WaitFailure(reason, _task_remedy(service, observation, goal))
     if service.update_status.state is not UpdateState.PAUSED or was_only_renewed(service):
-        return problem.remedy
-    return f"{problem.remedy} {rollback_advice(goal.name)}"
+        return WaitFailure(reason, problem.remedy)
+    return WaitFailure(reason, problem.remedy, _rollback_advice(goal.name))
 
 
-def rollback_advice(service_name: str) -> str:
-    """Return the sentence that ends the remedy for a paused update. A caller that undoes the update must remove it."""
+def _rollback_advice(service_name: str) -> str:
     return f"To return to the previous version: `pyswarm service rollback {service_name}`."
 
 

@@ -106,6 +106,8 @@ class ServiceProgress(Struct, frozen=True):
     """The state that counts as done: running, updated, rolled back, or complete."""
     warning: str = ""
     """A problem that remains although the service has converged, with the remedy on a second line."""
+    remedy_if_undone: str | None = None
+    """`remedy` without its advice to roll the service back. None if it has no such advice."""
 
 
 class Verdict(Struct, frozen=True):

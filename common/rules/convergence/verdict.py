@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from pyswarm.common.rules.convergence.failures import (
+    WaitFailure,
     earlier_pause_failure,
     logs_remedy,
     pause_warning,
@@ -120,13 +121,13 @@ def _evaluate_service(goal: Goal, service: Service, observation: Observation, ti
     progress = ServiceProgress(goal.name, done, observation.desired, slots, target_state=target_state)
 
     if failure := update_failure(service, observation, goal):
-        return _failed(progress, failure.reason, failure.remedy)
+        return _failed_with(progress, failure)
 
     # While there are too many slots, one that fails may be about to be removed.
     is_scaling_down = len(slots) > observation.desired
     failure = None if is_scaling_down else task_failure(service, observation, facts, goal)
     if failure:
-        return _failed(progress, failure.reason, failure.remedy)
+        return _failed_with(progress, failure)
 
     if (unplaced := unplaced_reason(observation)) is not None:
         return _wait_for_a_node(progress, unplaced, timers, now, goal)
@@ -138,7 +139,7 @@ def _evaluate_service(goal: Goal, service: Service, observation: Observation, ti
 
     if not is_settled and not is_up_to_date and was_already_paused(service, observation, slots):
         failure = earlier_pause_failure(service, goal)
-        return _failed(progress, failure.reason, failure.remedy)
+        return _failed_with(progress, failure)
 
     note = _rollback_note(update, service.update_status.message) or _slot_order_note(service, progress, surplus)
     return Verdict(_with_note(progress, note), Timers())
@@ -317,6 +318,11 @@ def _wait_for_a_node(progress: ServiceProgress, reason: str, timers: Timers, now
     if now - since >= UNPLACED_SECONDS_MAX:
         return _failed(progress, reason, _placement_remedy(goal.name))
     return Verdict(_with_note(progress, reason), Timers(unplaced_since=since), since + UNPLACED_SECONDS_MAX)
+
+
+def _failed_with(progress: ServiceProgress, failure: WaitFailure) -> Verdict:
+    remedy_if_undone = failure.remedy if failure.rollback_advice else None
+    return _failed(replace(progress, remedy_if_undone=remedy_if_undone), failure.reason, failure.full_remedy)
 
 
 def _failed(progress: ServiceProgress, reason: str, remedy: str) -> Verdict:

@@ -14,7 +14,6 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.common.rules.convergence.failures import rollback_advice
 from pyswarm.common.rules.convergence.model import Convergence, ServiceProgress
 from pyswarm.common.rules.storage.persistence import is_persistent
 from pyswarm.common.rules.tasks.renewal import stale_files_remedy, was_only_renewed
@@ -285,7 +284,8 @@ class _Advance:
     def _on_failure(self, failure: ReleaseFailure, judgement: Judgement) -> Step:
         """Before the last stage, any failure is undone: the stack would otherwise stay between two releases."""
         name = failure.service
-        without_advice = replace(failure, remedy=failure.remedy.removesuffix(rollback_advice(name)).rstrip())
+        shorter_remedy = next((each.remedy_if_undone for each in judgement.progress if each.name == name), None)
+        without_advice = failure if shorter_remedy is None else replace(failure, remedy=shorter_remedy)
         if name in self._undoable or (self._undoes_failures and self._stages_left):
             converting = converting_services(self._snapshot, self._baseline) & {name}
             if converted := converting | pinned_services(self._snapshot, self._baseline):
