@@ -26,6 +26,8 @@ def naming_arguments() -> Iterator[None]:
 def _argument(option: Option) -> str:
     if option.flag == "--dry-run":
         return "plan()"
+    if option.flag == "--wait-timeout":  # no other method has such an argument
+        return f"up(timeout={option.value})" if option.value else "the timeout of up()"
     if option.flag == "--yes":  # the only question that the managers enforce
         return "overwrite_hand_changes=True"
     if name := _LIST_ARGUMENTS.get(option.flag):

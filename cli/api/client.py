@@ -13,7 +13,7 @@ from typing import Literal
 from msgspec.structs import replace
 
 from pyswarm.cli import notices
-from pyswarm.cli.api.arguments import FilePath, require_booleans, require_strings, string_mapping
+from pyswarm.cli.api.arguments import FilePath, naming_arguments, require_booleans, require_strings, string_mapping
 from pyswarm.cli.api.backups import BackupClient
 from pyswarm.cli.api.connection import ClosableChannel, require_open
 from pyswarm.cli.api.execution import ExecResult, execute
@@ -233,7 +233,8 @@ class Client(StackClient, BackupClient, OnCallClient, ResourceClient):
         notices.warn_each(plan.warnings)
         goal = (await plan.submit(self, will_wait=wait)).goal
         if wait:
-            await wait_for_goals(self, [replace(goal, accepts_paused_update=True)], NO_PROGRESS)
+            with naming_arguments():
+                await wait_for_goals(self, [replace(goal, accepts_paused_update=True)], NO_PROGRESS)
 
     async def rollback_service(self, service: str, *, wait: bool = True) -> None:
         """Return a service to its previous spec, as `pyswarm service rollback` does."""
@@ -242,13 +243,15 @@ class Client(StackClient, BackupClient, OnCallClient, ResourceClient):
         async with warning_about_kept_files(self, [plan.service] if wait else ()):
             submitted = await plan.submit(self, will_wait=wait)
             if wait:
-                await wait_for_goals(self, [submitted.goal], NO_PROGRESS, routed=submitted.routed)
+                with naming_arguments():
+                    await wait_for_goals(self, [submitted.goal], NO_PROGRESS, routed=submitted.routed)
 
     async def wait(self, service: str, *more_services: str) -> None:
         """Wait until the services have converged: all their tasks run, or as jobs have completed."""
         found = [await self.service(name) for name in (service, *more_services)]
         goals = [await prepare_goal(self, each.id, each.spec.name) for each in found]
-        await wait_for_goals(self, goals, NO_PROGRESS)
+        with naming_arguments():
+            await wait_for_goals(self, goals, NO_PROGRESS)
 
     async def exec(
         self,

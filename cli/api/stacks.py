@@ -117,12 +117,16 @@ class StackClient(ConnectedClient):
         """Wait for a release, by default the newest. Raises FailedPrecondition unless it succeeds."""
         status = await wait_for_end(self, stack, await release_number(self, stack, release), NO_PROGRESS)
         if error := error_of(stack, status):
-            raise error
+            with naming_arguments():
+                raise error
         return status
 
     async def abort_release(self, stack: str, release: int = 0) -> ReleaseStatus:
         """Undo an unfinished release, by default the oldest, and wait. Raises FailedPrecondition if that fails."""
-        return await releases.wait_until_aborted(self, stack, await self.releases.abort(stack, release), NO_PROGRESS)
+        with naming_arguments():
+            return await releases.wait_until_aborted(
+                self, stack, await self.releases.abort(stack, release), NO_PROGRESS
+            )
 
     async def lock_stack(self, stack: str, reason: str) -> None:
         """Refuse all deploys of a stack, and tell them this reason."""
@@ -133,7 +137,8 @@ class StackClient(ConnectedClient):
 
     async def _changes_of(self, stack: str, result: StackResult, *, wait: bool) -> list[StackChange]:
         if wait:
-            await wait_for_success(self, stack, result, NO_PROGRESS)
+            with naming_arguments():
+                await wait_for_success(self, stack, result, NO_PROGRESS)
             # The command only warns of an unserved route, which a program would not notice.
             if routed := await routed_services(self, stack, result):
                 overview = await wait_until_served(self, routed, NO_PROGRESS, timeout_seconds=_ROUTE_WAIT_SECONDS)

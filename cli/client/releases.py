@@ -11,7 +11,7 @@ from pyswarm.common.concurrency.retry import RECONNECT, Retries
 from pyswarm.common.rules.convergence.model import Convergence, ServiceProgress, Slot
 from pyswarm.common.rules.releases import StackHistory, data_advice, describe_failure
 from pyswarm.proto.codec.messages import from_message, to_message
-from pyswarm.proto.errors import FailedPrecondition, NotFound, Unavailable
+from pyswarm.proto.errors import FailedPrecondition, NotFound, Remedy, Unavailable
 from pyswarm.proto.model.releases import Phase, ReleaseOptions, ReleaseStatus
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import control_pb2, types_pb2
@@ -125,7 +125,8 @@ def error_of(stack: str, status: ReleaseStatus, *, details: str = "") -> FailedP
             f"another command has deployed stack {stack} since, so this version may no longer run",
             remedy=f"{status.note} `pyswarm stack history {stack}` shows whose it is.",
         )
-    remedy = "\n".join(filter(None, (status.note, data_advice(stack, status), details, status.failure.remedy)))
+    lines = filter(None, (status.note, data_advice(stack, status), details, status.failure.remedy_with_options()))
+    remedy = Remedy(*[part for line in lines for part in ("\n", line)][1:])
     if not status.failure.service:
         return FailedPrecondition(
             f"release {status.number} of stack {stack} failed: {status.failure.reason}", remedy=remedy

@@ -4,7 +4,9 @@ from collections.abc import Mapping
 from enum import StrEnum
 
 from msgspec import Struct
+from msgspec.structs import replace
 
+from pyswarm.proto.errors import Option, Remedy
 from pyswarm.proto.model.logins import Login
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.objects import HandChange, UpdateStatus
@@ -66,6 +68,13 @@ def release_id(stack: str, number: int) -> str:
     return f"{stack}/{number}"
 
 
+class RemedyPart(Struct, frozen=True, omit_defaults=True, gc=False):
+    """A part of a `Remedy`: text, or with `flag` an option, whose value is then in `text`."""
+
+    text: str = ""
+    flag: str = ""
+
+
 class ReleaseFailure(Struct, frozen=True, omit_defaults=True, gc=False):
     """`service` is "" if no single one is to blame. Its tasks that had ended by `since` are not part of the failure."""
 
@@ -73,6 +82,19 @@ class ReleaseFailure(Struct, frozen=True, omit_defaults=True, gc=False):
     reason: str = ""
     remedy: str = ""
     since: float = 0.0
+    remedy_parts: tuple[RemedyPart, ...] = ()
+    """Set by `with_remedy`, if the remedy advises an option."""
+
+    def with_remedy(self, *parts: str | Option) -> "ReleaseFailure":
+        remedy = Remedy(*parts)
+        has_options = any(isinstance(part, Option) for part in remedy.parts)
+        stored = (RemedyPart(p.value, p.flag) if isinstance(p, Option) else RemedyPart(p) for p in remedy.parts)
+        return replace(self, remedy=str(remedy), remedy_parts=tuple(stored) if has_options else ())
+
+    def remedy_with_options(self) -> Remedy:
+        """As in a `SwarmError`, the parts do not count if `remedy` has been replaced since."""
+        remedy = Remedy(*(Option(part.flag, part.text) if part.flag else part.text for part in self.remedy_parts))
+        return remedy if remedy == self.remedy else Remedy(self.remedy)
 
 
 class ChangedService(Struct, frozen=True, omit_defaults=True, gc=False):

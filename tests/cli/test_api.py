@@ -246,6 +246,7 @@ async def test_a_remedy_names_the_methods_argument_and_not_the_flag(client: Clie
     [
         (Option("--remove-orphans"), "remove_orphans=True"),
         (Option("--dry-run"), "plan()"),
+        (Option("--wait-timeout", "SECONDS"), "up(timeout=SECONDS)"),
         (Option("--yes"), "overwrite_hand_changes=True"),
         (Option("--skip", "Kustomization"), 'skip=["Kustomization"]'),
         (Option("--name", "OTHER"), 'name="OTHER"'),
@@ -395,3 +396,10 @@ async def test_the_remedies_for_manifests_name_the_argument_that_skips(client: C
         await client.deploy_stack("s", file)
     assert 'leave it out with skip=["Own11"].' in failure.value.remedy
     assert "--skip" not in failure.value.remedy
+
+
+async def test_a_release_that_is_too_slow_names_the_argument_for_more_time(client: Client) -> None:
+    nowhere = {"placement": {"constraints": ["node.labels.disk==tape"]}}
+    with pytest.raises(FailedPrecondition, match=r"needs more time, raise the timeout of up\(\)\."):
+        await client.up({"name": "s", "services": {"web": {"image": IMAGE, "deploy": nowhere}}}, timeout=0.1)
+    assert "raise --wait-timeout." in (await client.history("s")).releases[-1].failure.remedy

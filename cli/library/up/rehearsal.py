@@ -21,7 +21,7 @@ from pyswarm.cli.records import StackDeploy
 from pyswarm.cli.view.services.releases import ReleaseProgress
 from pyswarm.common.concurrency.timeouts import time_limit
 from pyswarm.common.rules.releases import describe_failure
-from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError
+from pyswarm.proto.errors import FailedPrecondition, NotFound, Remedy, SwarmError
 from pyswarm.proto.model.copies import CopyRequest, rehearsal_name
 from pyswarm.proto.model.releases import Phase, ReleaseStatus
 from pyswarm.proto.model.states import TaskState
@@ -110,7 +110,8 @@ def _error(stack: str, status: ReleaseStatus) -> FailedPrecondition:
     if failure is None:
         return FailedPrecondition(f"the rehearsal of stack {stack} was interrupted: {status.note}", remedy=unchanged)
     if not failure.service:
-        return FailedPrecondition(f"the rehearsal failed: {failure.reason}", remedy=f"{unchanged} {failure.remedy}")
+        remedy = Remedy(unchanged, " ", failure.remedy_with_options())
+        return FailedPrecondition(f"the rehearsal failed: {failure.reason}", remedy=remedy)
 
     # The failure's own remedy is to inspect a service that is gone.
     return FailedPrecondition(

@@ -48,6 +48,7 @@ from pyswarm.common.rules.tasks.served_ports import PortProblem
 from pyswarm.common.rules.tasks.slot_health import PAUSED_UPDATES, is_ready
 from pyswarm.common.rules.tasks.slot_history import age_key, slot_key, without_history
 from pyswarm.common.rules.tasks.task_ends import has_exited
+from pyswarm.proto.errors import Option, Remedy
 from pyswarm.proto.model.health import HealthReason, HealthState, ServiceHealth
 from pyswarm.proto.model.objects import Hold, Service, Task
 from pyswarm.proto.model.reasons import ReasonCode, known_reason
@@ -266,7 +267,8 @@ def _until_it_serves(
     if problem is not None:
         is_overdue = health.reason == HealthReason.PORT_NOT_SERVED and health.state != HealthState.STARTING
         if is_overdue and not goal.has_timeout:
-            return _failed(progress, problem.cause, f"{problem.remedy} `--wait-timeout SECONDS` waits longer.")
+            remedy = Remedy(problem.remedy, " `", Option("--wait-timeout", "SECONDS"), "` waits longer.")
+            return _failed(progress, problem.cause, remedy)
         progress = _with_note(progress, f"waiting for its port: {problem.cause}", remedy=problem.remedy)
     elif health.state == HealthState.CRASH_LOOP:
         note = f"waiting until it has run for {STABLE_SECONDS:g} s, because it has crashed repeatedly: {health.cause}"

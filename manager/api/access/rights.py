@@ -62,7 +62,10 @@ class Rights(Struct, frozen=True):
         """The leader words a release's failure, and sees all stacks."""
         failure = status.failure
         if failure is not None:
-            failure = replace(failure, reason=self.mask(failure.reason), remedy=self.mask(failure.remedy))
+            parts = tuple(replace(part, text=self.mask(part.text)) for part in failure.remedy_parts)
+            failure = replace(
+                failure, reason=self.mask(failure.reason), remedy=self.mask(failure.remedy), remedy_parts=parts
+            )
         warnings = tuple(map(self.mask, status.warnings))
         return replace(status, failure=failure, note=self.mask(status.note), warnings=warnings)
 

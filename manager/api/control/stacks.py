@@ -64,7 +64,7 @@ from pyswarm.manager.store.batch import check_fits_one_entry
 from pyswarm.manager.store.changes import Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.codec.messages import check_understood, from_message, to_message
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Option, Remedy
 from pyswarm.proto.model.copies import CopyRequest
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.objects import STACK_LABEL, Service
@@ -318,7 +318,9 @@ def _release_options(request: pb.ApplyStackRequest) -> ReleaseOptions:
     if options.policy not in tuple(ReleasePolicy):
         raise InvalidArgument(f"unknown release policy {options.policy!r}", remedy="Upgrade the managers.")
     if not 0 <= options.timeout_seconds < math.inf:
-        raise InvalidArgument("a release's timeout must be a finite time", remedy="Correct --wait-timeout.")
+        raise InvalidArgument(
+            "a release's timeout must be a finite time", remedy=Remedy("Correct ", Option("--wait-timeout"), ".")
+        )
     if not _COMMIT.fullmatch(options.commit):
         raise InvalidArgument("a release's commit must be a git object name", remedy="Leave it empty if there is none.")
     return options

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.errors import Option
 from pyswarm.proto.model.copies import FillState, StackCopy
 from pyswarm.proto.model.releases import ReleaseFailure
 
@@ -23,5 +24,5 @@ def copy_failure(copy: StackCopy, *, is_overdue: bool) -> ReleaseFailure | None:
         return ReleaseFailure(reason=reason, remedy=f"Fix that,{cleanup} and run the command again.")
     if is_overdue:
         reason = f"the data of stack {copy.source} was not copied in time"
-        return ReleaseFailure(reason=reason, remedy="Raise --wait-timeout.")
+        return ReleaseFailure(reason=reason).with_remedy("Raise ", Option("--wait-timeout"), ".")
     return None

@@ -18,6 +18,7 @@ from pyswarm.common.specs.start_dependencies import awaited_steps
 from pyswarm.manager.core.health.counts import service_counts
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.errors import Option
 from pyswarm.proto.model.objects import DOCKER_RUNTIME, Service, Task
 from pyswarm.proto.model.releases import Phase, ReleaseFailure, Rollout, ServiceCheck, SlotExits
 from pyswarm.proto.model.spec import ServiceSpec
@@ -238,7 +239,7 @@ def _first_failure(
     if not failed or (not culprits and any(is_going_back(check, each) for check, each in results)):
         return None
     check, each = (culprits or failed)[0]
-    return ReleaseFailure(check.name, each.note, each.remedy, check.since)
+    return ReleaseFailure(check.name, each.note, since=check.since).with_remedy(each.remedy)
 
 
 def _timeout(checks: Sequence[ServiceCheck], progress: Sequence[ServiceProgress], rollout: Rollout) -> ReleaseFailure:
@@ -246,5 +247,5 @@ def _timeout(checks: Sequence[ServiceCheck], progress: Sequence[ServiceProgress]
     reason = f"it was not up within {rollout.options.timeout_seconds:g} s"
     if cause := next(filter(None, (late.note, *(slot.wait or slot.error for slot in late.slots))), ""):
         reason += f": {cause}"
-    remedy = f"{late.remedy} If it only needs more time, raise --wait-timeout.".lstrip()
-    return ReleaseFailure(check.name, reason, remedy, check.since)
+    advice = f"{late.remedy} If it only needs more time, raise ".lstrip()
+    return ReleaseFailure(check.name, reason, since=check.since).with_remedy(advice, Option("--wait-timeout"), ".")

@@ -40,7 +40,7 @@ from pyswarm.manager.core.releases.seeds import drop_used_seeds
 from pyswarm.manager.core.releases.transitions import Context
 from pyswarm.manager.store.changes import Change, NewId, Plan
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.errors import Option, SwarmError
 from pyswarm.proto.model.releases import DataStep, Phase, ReleaseFailure, ReleasePolicy, Rollout, Stack
 
 LAST_OUTPUT_SECONDS: Final = 3.0
@@ -285,7 +285,7 @@ class _Advance:
         """Before the last stage, any failure is undone: the stack would otherwise stay between two releases."""
         name = failure.service
         shorter_remedy = next((each.remedy_if_undone for each in judgement.progress if each.name == name), None)
-        without_advice = failure if shorter_remedy is None else replace(failure, remedy=shorter_remedy)
+        without_advice = failure if shorter_remedy is None else failure.with_remedy(shorter_remedy)
         if name in self._undoable or (self._undoes_failures and self._stages_left):
             converting = converting_services(self._snapshot, self._baseline) & {name}
             if converted := converting | pinned_services(self._snapshot, self._baseline):
@@ -330,7 +330,9 @@ class _Advance:
         is_changed = any(former.name == name for former in self._baseline.services)
         if not is_persistent(service.spec) or (is_changed and not was_only_renewed(service)):
             return failure
-        return replace(failure, remedy=f"{failure.remedy}\n{stale_files_remedy(service)}".lstrip())
+        return failure.with_remedy(
+            failure.remedy_with_options(), "\n" if failure.remedy else "", stale_files_remedy(service)
+        )
 
     def _abort(self, *, is_undoing: bool) -> Step:
         failure = _abort_failure(self._rollout)
@@ -443,9 +445,9 @@ def _deadline(stack: Stack, rollout: Rollout) -> float | None:
 
 
 def _step_timeout(name: str, rollout: Rollout) -> ReleaseFailure:
-    return ReleaseFailure(
-        reason=f"{name} was still running after {rollout.options.timeout_seconds:g} s",
-        remedy=f"Raise --wait-timeout. If it hangs, end it with `pyswarm service rm {name}`, and deploy again.",
+    failure = ReleaseFailure(reason=f"{name} was still running after {rollout.options.timeout_seconds:g} s")
+    return failure.with_remedy(
+        "Raise ", Option("--wait-timeout"), f". If it hangs, end it with `pyswarm service rm {name}`, and deploy again."
     )
 
 

@@ -151,6 +151,7 @@ FormerService: deferred_defaults name
 HandChange: field user
 Release: stack
 ReleaseFailure: service reason remedy
+RemedyPart: text flag
 ReleaseOptions: policy commit watched_services pulling_services stale_services
 ReleaseStatus: user commit action phase note warnings completed_services lost_images data_notes
 Rollout: user_id services kept recreated restarted removed logins aborted_by stages working steps
