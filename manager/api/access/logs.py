@@ -1,7 +1,7 @@
 """Decide who may read the logs of removed tasks (pure).
 
 A stack's name can be reused by somebody else. A user therefore reads the logs of a service that exists and is visible,
-of the stack as it is deployed now, and of tasks that were created after the user got access to the stack's name.
+of tasks that were created since the stack's oldest service, or after the user got access to the stack's name.
 """
 
 from math import inf
@@ -61,7 +61,7 @@ def with_access_times(snapshot: Snapshot, plan: Plan, *, now: float) -> Plan:
 
 
 def _granted_at(snapshot: Snapshot, before: User | None, entry: str, now: float) -> float:
-    """A stack that is deployed counts from its first deploy: the user can read those logs until it is removed."""
+    """A stack that is deployed counts from its oldest service: the user can read those logs until it is removed."""
     earlier = inf if before is None else _access_since(before, entry)
     return min(now, earlier, _deployed_since(snapshot, entry))
 
@@ -77,7 +77,7 @@ def _entries(user: User) -> tuple[str, ...]:
 
 
 def _deployed_since(snapshot: Snapshot, stack: str) -> float:
+    """The stack's record does not count: it can outlast the services, and so be older than the name's present user."""
     if not stack:
         return inf
-    records = (snapshot.stack(stack), *snapshot.services_of_stack(stack))
-    return min((record.created_at for record in records if record is not None), default=inf)
+    return min((service.created_at for service in snapshot.services_of_stack(stack)), default=inf)

@@ -232,7 +232,7 @@ def remove_stack(snapshot: Snapshot, name: str) -> StackDecision:
         raise NotFound(f"nothing found in stack: {name}", remedy="`pyswarm stack ls` lists them.")
     changes = [change for service in services for change in removed_service(service)]
     changes += record_removals(snapshot, services)
-    changes += record_last_images(snapshot, name)
+    changes += record_last_images(snapshot, name, [service.spec for service in services])
     outcome = [StackChange(s.id, s.spec.name, "removed") for s in services]
     after = snapshot.with_changes(changes, version=snapshot.version + 1)
     for payload in payloads:

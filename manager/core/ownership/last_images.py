@@ -15,11 +15,10 @@ from pyswarm.proto.model.spec import ServiceSpec, container_images_of
 from pyswarm.proto.model.volumes import VolumeOwner
 
 
-def record_last_images(snapshot: Snapshot, stack: str) -> list[Update]:
-    """Return the changes that go with the removal of a stack."""
+def record_last_images(snapshot: Snapshot, stack: str, specs: Sequence[ServiceSpec]) -> list[Update]:
+    """Return the changes that go with the removal of a stack that ran these specs."""
     if not can_store(snapshot, "VolumeOwner.last_images"):
         return []
-    specs = [service.spec for service in snapshot.services_of_stack(stack)]
     digests = _digests(snapshot, stack, specs)
     return [Update(replace(owner, last_images=digest)) for owner, digest in digests if owner.last_images != digest]
 

@@ -9,10 +9,11 @@ from pyswarm.common.rules.releases import CREATED, REMOVED
 from pyswarm.common.specs.differences import changed_fields
 from pyswarm.common.specs.storage.image_mounts import service_without_seeds, with_converted_copies
 from pyswarm.manager.core.operations.renewals import with_counters_of
+from pyswarm.manager.core.ownership.last_images import record_last_images
 from pyswarm.manager.core.references.proxy_network import as_requested
 from pyswarm.manager.core.releases.checks import rollback_failure
 from pyswarm.manager.core.releases.deployed_specs import comparable_spec, deployed_spec
-from pyswarm.manager.core.releases.history import with_status
+from pyswarm.manager.core.releases.history import releases_of, with_status
 from pyswarm.manager.store.changes import Change, Create, Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import HandChange, Service
@@ -32,7 +33,7 @@ def with_hand_changes(snapshot: Snapshot, plan: Plan, *, user: str, now: float) 
     """Note the changed fields in each service that the plan updates, if its stack has releases.
 
     The stack's history gets what a service cannot keep: its creation, its removal, and changes in the middle of a
-    release, whose stages, undo and failure actions overwrite them unasked.
+    release, whose stages, undo and failure actions overwrite them unasked. The history ends with the last service.
     """
 
     def noted(change: Change) -> Change:
@@ -63,7 +64,10 @@ def with_hand_changes(snapshot: Snapshot, plan: Plan, *, user: str, now: float) 
             if stack is not None and (with_rollback := _with_noted_rollback(snapshot, stack, service.id)) != stack:
                 stacks[stack.id] = with_rollback
 
-    return replace(plan, changes=(*map(noted, plan.changes), *map(Update, stacks.values())))
+    changes = list(map(noted, plan.changes))
+    for stack in stacks.values():
+        changes += _end_history(snapshot, stack) if _is_emptied(snapshot, stack, plan) else [Update(stack)]
+    return replace(plan, changes=tuple(changes))
 
 
 def hand_changes_of(snapshot: Snapshot, service: Service) -> tuple[HandChange, ...]:
@@ -123,6 +127,29 @@ def _changes_for_history(snapshot: Snapshot, changes: Sequence[Change]) -> Itera
                 stack = snapshot.stack(new.stack)
                 if stack is not None and stack.is_releasing and (fields := fields_changed(old.spec, new.spec)):
                     yield new, fields[:HAND_CHANGES_MAX]
+
+
+def _is_emptied(snapshot: Snapshot, stack: Stack, plan: Plan) -> bool:
+    """Whether the plan removes the stack's last service, as `docker stack rm` does in the end."""
+    removed_ids = {change.id for change in plan.changes if isinstance(change, Delete) and change.kind == "service"}
+    if not removed_ids:
+        return False
+    services = snapshot.services_of_stack(stack.id)
+    return all(service.id in removed_ids or service.spec.task_template.one_off is not None for service in services)
+
+
+def _end_history(snapshot: Snapshot, stack: Stack) -> list[Change]:
+    """Whoever gets the stack's name next must not read its releases, or roll back to them. Unfinished ones end too.
+
+    The record stays until the stack is removed, which without it would delete the secrets of the stack's volumes.
+    """
+    current = snapshot.find(Release, release_id(stack.id, stack.current))
+    specs = {spec.name: spec for spec in (current.services if current else ())}
+    specs |= {service.spec.name: service.spec for service in snapshot.services_of_stack(stack.id)}
+
+    changes: list[Change] = [Update(replace(stack, history=(), current=0, rollout=None, waiting=None, baseline=None))]
+    changes += (Delete("release", release.id) for release in releases_of(snapshot, stack.id))
+    return [*changes, *record_last_images(snapshot, stack.id, list(specs.values()))]
 
 
 def _with_noted_rollback(snapshot: Snapshot, stack: Stack, service_id: str) -> Stack:

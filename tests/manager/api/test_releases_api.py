@@ -221,12 +221,21 @@ async def history_of(api: AccessApi) -> list[ReleaseStatus]:
 async def test_the_history_says_who_has_created_or_removed_a_service(api: AccessApi) -> None:
     api.act_as(SHOP_OPERATOR)
     await api.create(in_stack("shop_debug"))
-    await api.write(control_pb2.ClusterWrite(remove_service=control_pb2.RemoveServiceRequest(id="shop_debug")))
-    await api.remove("shop_web")
+    await api.write(control_pb2.ClusterWrite(remove_service=control_pb2.RemoveServiceRequest(id="shop_web")))
 
     lines = [line.partition(" at ")[0] for line in describe_hand_changes((await history_of(api))[-1].changed_by_hand)]
     user = SHOP_OPERATOR.name
-    assert lines == [f"shop_debug: {user} created it", f"shop_debug: {user} removed it", f"shop_web: {user} removed it"]
+    assert lines == [f"shop_debug: {user} created it", f"shop_web: {user} removed it"]
+
+
+async def test_the_history_ends_with_the_last_service_so_that_the_names_next_user_cannot_read_it(api: AccessApi):
+    api.act_as(SHOP_OPERATOR)
+    await api.remove("shop_web")
+    assert not await history_of(api)
+    assert not api.store.view.count("release")
+
+    await api.deploy("shop", web("registry.test/other:1"))
+    assert [status.number for status in await history_of(api)] == [1]
 
 
 async def test_many_services_are_created_and_removed_at_once_and_the_history_stays_bounded(api: AccessApi) -> None:

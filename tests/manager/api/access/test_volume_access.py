@@ -189,7 +189,7 @@ async def test_data_without_a_recorded_owner_is_open_only_if_no_other_stack_can_
 
 async def test_a_stacks_own_record_vouches_for_data_without_a_recorded_owner() -> None:
     api, db = await AccessApi.start(), volume("shop_db_data")(in_stack("shop_db"))
-    await api.deploy("shop", db)
+    await api.deploy("shop", db, in_stack("shop_web"))
     await api.writer.write((Create(a_location("shop_db_data", service="shop_db")),))
     api.act_as(SHOP_OPERATOR)
     await api.remove("shop_db")

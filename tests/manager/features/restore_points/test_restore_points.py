@@ -13,8 +13,10 @@ from pyswarm.manager.api.access.checks import authorize, check_may_manage_copies
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.access.scope import Scope
 from pyswarm.manager.api.explain.stacks import explain_stack
+from pyswarm.manager.core.operations.services import remove_service
 from pyswarm.manager.core.operations.stacks import remove_stack
 from pyswarm.manager.core.ownership.volume_owners import record_owners
+from pyswarm.manager.core.releases.hand_changes import with_hand_changes
 from pyswarm.manager.core.releases.operator_requests import abort_release
 from pyswarm.manager.core.releases.promotion import draft_promotion
 from pyswarm.manager.core.releases.restore_points import predict_point
@@ -295,9 +297,19 @@ def down(world):
     world.run_for(30)
 
 
+def remove_one_by_one(world):
+    world.apply(record_owners(world.snapshot, world.snapshot.services()).changes)
+    for service in sorted(world.snapshot.services(), key=lambda service: service.spec.name):
+        plan = with_hand_changes(world.snapshot, remove_service(world.snapshot, service.id), user="alice", now=0.0)
+        authorize(OPERATOR, world.snapshot, plan.changes)
+        world.apply(plan.changes)
+    world.run_for(30)
+
+
 @pytest.mark.parametrize(("versions", "has_point"), [((2, 1, 1), True), ((1, 2, 1), True), ((1, 1, 2), False)])
-def test_a_new_image_after_down_takes_a_point_of_the_volumes_that_stayed(world, versions, has_point):
-    down(world)
+@pytest.mark.parametrize("remove", [down, remove_one_by_one])
+def test_a_new_image_after_down_takes_a_point_of_the_volumes_that_stayed(world, remove, versions, has_point):
+    remove(world)
     status = world.up(shop(**dict(zip(("db", "migrate", "web"), versions, strict=True))))
     assert (status.phase, list(world.copies.values())) == ("succeeded", [("db:1", "row")] * has_point)
 
