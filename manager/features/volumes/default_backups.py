@@ -7,13 +7,14 @@ from pyswarm.common.specs.storage.backup_labels import gets_default_backups
 from pyswarm.common.specs.storage.cluster_volumes import has_cluster_mount
 from pyswarm.common.specs.storage.volume_options import is_cluster_mount
 from pyswarm.common.template.placeholders import has_placeholder
-from pyswarm.manager.core.isolation import Isolate
+from pyswarm.manager.core.isolation import Isolate, no_isolation
 from pyswarm.manager.core.tasks.deferred_defaults import BACKUPS
 from pyswarm.manager.core.tasks.task_data import data_node, data_node_id, name_in_slot, templates_in_use
 from pyswarm.manager.core.volumes.cluster_users import named_mounts
 from pyswarm.manager.core.volumes.locations import VolumeLocations, services_needing
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.errors import PermissionDenied
 from pyswarm.proto.model.data_locations import DataLocation, DataUse, StorageKind, UseState
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.spec import mounts_of
@@ -84,6 +85,17 @@ class DefaultBackups:
             for name, mount in named_mounts(self._snapshot, service):
                 if is_cluster_mount(mount) and gets_default_backups(service.spec, mount):
                     yield name
+
+
+def check_backups_expire(snapshot: Snapshot, volume: ManagedVolume) -> None:
+    """Raise PermissionDenied unless the volume has a policy or is about to get one. For callers other than admins."""
+    if volume.policy.target or not snapshot.count("target"):
+        return  # without a target, the backup is refused for that
+    if volume.policy.is_off or not DefaultBackups(snapshot, no_isolation).covers(volume):
+        raise PermissionDenied(
+            f"only an admin may back up volume {volume.name}: it has no backup policy, so its backups never expire",
+            remedy=f"Ask an admin for the backup, or to run `pyswarm volume update --backup TARGET {volume.name}`.",
+        )
 
 
 def _is_deferred(service: Service) -> bool:

@@ -51,7 +51,13 @@ class StackBackup(Struct, frozen=True):
 
 
 def back_up_stack(
-    snapshot: Snapshot, stack: str, *, target: str, authorize: Callable[[Plan], None], now: float, new_id: NewId
+    snapshot: Snapshot,
+    stack: str,
+    *,
+    target: str,
+    authorize: Callable[[ManagedVolume, Plan], None],
+    now: float,
+    new_id: NewId,
 ) -> StackBackup:
     """Raises NotFound, and FailedPrecondition if there is no target or nothing to back up."""
     require_stack(snapshot, stack)
@@ -72,7 +78,7 @@ def back_up_stack(
         start = partial(back_up, volume=volume, target=target, is_live=False, now=now, new_id=new_id)
         try:
             step = preempting(snapshot, volume, start, now=now)
-            authorize(step)
+            authorize(volume, step)
         except SwarmError as error:
             sets.append(SetBackup(volume, error=error))
             continue

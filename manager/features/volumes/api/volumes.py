@@ -30,6 +30,7 @@ from pyswarm.manager.features.volumes.cluster.requests import (
 )
 from pyswarm.manager.features.volumes.cluster.space import check_new_limit, pool_status
 from pyswarm.manager.features.volumes.cluster.status import cluster_status
+from pyswarm.manager.features.volumes.default_backups import check_backups_expire
 from pyswarm.manager.features.volumes.health import backup_health
 from pyswarm.manager.features.volumes.local.unrecorded import unrecorded_volumes
 from pyswarm.manager.features.volumes.lookup import one_volume
@@ -108,7 +109,10 @@ class VolumesServicer(StoreServicer, volumes_pb2_grpc.VolumesServicer):
 
     async def BackupVolume(self, request: pb.BackupVolumeRequest, context: Any) -> pb.VolumeOperation:
         check_backup_options(caller_rights(), target=request.target, is_live=request.is_live)
-        check_may_back_up(caller_rights(), await self._read(), request.volume.name)
+        snapshot, rights = await self._read(), caller_rights()
+        check_may_back_up(rights, snapshot, request.volume.name)
+        if not rights.is_admin:
+            check_backups_expire(snapshot, one_volume(snapshot, request.volume.name, request.volume.node))
         return await self._start(back_up, request.volume, target=request.target, is_live=request.is_live)
 
     async def BackupStack(self, request: pb.BackupStackRequest, context: Any) -> pb.StackBackup:
@@ -123,7 +127,7 @@ class VolumesServicer(StoreServicer, volumes_pb2_grpc.VolumesServicer):
                     if_visible(snapshot, request.stack),
                     request.stack,
                     target=request.target,
-                    authorize=lambda plan: authorize(rights, snapshot, plan.changes),
+                    authorize=partial(_authorize_backup, rights, snapshot),
                     now=self._clock.now(),
                     new_id=self._entropy.new_id,
                 )
@@ -205,6 +209,12 @@ class VolumesServicer(StoreServicer, volumes_pb2_grpc.VolumesServicer):
             version, plan = await self._writer.update(decide)
         log.info("volume request committed", why=plan.why)
         return version, plan
+
+
+def _authorize_backup(rights: Rights, snapshot: Snapshot, volume: ManagedVolume, plan: Plan) -> None:
+    authorize(rights, snapshot, plan.changes)
+    if not rights.is_admin:
+        check_backups_expire(snapshot, volume)
 
 
 def plan_restore(

@@ -11,13 +11,14 @@ from msgspec.structs import replace
 
 from pyswarm.manager.core.isolation import no_isolation
 from pyswarm.manager.core.ownership.volume_owners import record_owners
+from pyswarm.manager.core.tasks.deferred_defaults import BACKUPS
 from pyswarm.manager.features.volumes.api.volumes import VolumesServicer
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.features.volumes.health import FIRST_BACKUP_DELAY_SECONDS
 from pyswarm.manager.features.volumes.policies import policy_changes
 from pyswarm.manager.features.volumes.schedule import plan_schedule
 from pyswarm.manager.features.volumes.transitions import unfinished_operations
-from pyswarm.manager.store.changes import Create
+from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.kinds import KINDS
 from pyswarm.proto.errors import FailedPrecondition, NotFound, PermissionDenied
 from pyswarm.proto.model.spec import Mount, ServiceSpec, VolumeSpec
@@ -128,6 +129,23 @@ async def test_a_default_backup_gives_way_to_the_operators() -> None:
     assert api.started() == [["shop_data"]]
     (only,) = (await api.back_up_stack()).sets
     assert [operation.id for operation in unfinished_operations(api.access.store.view)] == [only.operation_id]
+
+
+async def test_only_an_admin_makes_backups_that_would_never_expire() -> None:
+    api = await Api.of(running(service("shop_db", volume("shop_cache", **{"com.pyswarm.backup": "off"}))))
+    with pytest.raises(PermissionDenied, match="has no backup policy"):
+        await api.back_up("shop_cache")
+    api.access.act_as(None)
+    await api.back_up("shop_cache")
+    assert api.started() == [["shop_cache"]]
+
+
+async def test_an_operators_backup_of_a_stack_skips_a_service_that_has_yet_to_get_the_default_policy() -> None:
+    world = running(service("shop_db", volume("shop_data")))
+    world.apply([Update(replace(world.snapshot.service_by_name("shop_db"), deferred_defaults=(BACKUPS,)))])
+    api = await Api.of(world)
+    assert "has no backup policy" in (await api.back_up_stack()).sets[0].error
+    assert not api.started()
 
 
 async def test_an_operator_pauses_nothing_outside_the_scope_or_that_needs_an_admin() -> None:
