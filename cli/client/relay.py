@@ -10,15 +10,16 @@ This module prints nothing and touches no terminal. task_files.py builds on it f
 
 import asyncio
 from collections.abc import AsyncIterator, Coroutine, Iterator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from functools import partial
 from typing import Any, Final
 
 from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, connect
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
+from pyswarm.common import previous_release
 from pyswarm.common.concurrency.timeouts import time_limit
-from pyswarm.proto.errors import SwarmError, Unavailable
+from pyswarm.proto.errors import InvalidArgument, Reason, SwarmError, Unavailable
 from pyswarm.proto.v1 import relay_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2
 
@@ -204,6 +205,24 @@ def describe_task(task: pb.RelayedTask) -> str:
 def is_service_target(target: str, task: pb.RelayedTask) -> bool:
     """Whether `target` named the task's service, and so left the choice of the task to the managers."""
     return target == task.service_name or task.service_id.startswith(target)
+
+
+@asynccontextmanager
+async def execute_with_hang_up(
+    relay: RelayClient, target: str, config: runtime_pb2.ExecConfig
+) -> AsyncIterator[RelayStream]:
+    """Like `RelayClient.execute`, but a terminal gets SIGHUP as soon as the stream is lost. Changes `config`."""
+    config.hangs_up = config.tty and config.stdin
+    async with AsyncExitStack() as stack:
+        try:
+            stream = await stack.enter_async_context(relay.execute(target, config))
+        except InvalidArgument as error:
+            is_manager_older = previous_release.MANAGERS_LACK_HANG_UP and error.reason is Reason.UNKNOWN_FIELD
+            if not (config.hangs_up and is_manager_older):
+                raise
+            config.hangs_up = False
+            stream = await stack.enter_async_context(relay.execute(target, config))
+        yield stream
 
 
 def combine_data(inputs: list[runtime_pb2.ExecInput]) -> Iterator[runtime_pb2.ExecInput]:

@@ -125,7 +125,10 @@ class ExecSession:
                 self._has_received_input = True
                 await self._streams.write(message.data)
             elif kind == "hang_up" and self._streams.is_tty:
+                awaits_answer, self._hangs_up_at_once = self._hangs_up_at_once, False
                 self._input_lost.set()
+                if awaits_answer:
+                    await self._send(pb.ExecOutput(detached=True))
             elif kind == "close" and not self._streams.is_tty:
                 self._streams.close_stdin()
             elif kind == "resize":

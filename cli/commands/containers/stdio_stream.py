@@ -12,6 +12,8 @@ from pyswarm.proto.errors import InvalidArgument, SwarmError, Unavailable
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 _QUEUE_SIZE = 16
+_DETACH_SECONDS = 2.0
+"""How long to wait for a node to confirm that the detach keys were typed."""
 
 Call = Callable[[AsyncIterator[pb.ExecInput]], AsyncIterator[pb.ExecOutput]]
 Send = Callable[[pb.ExecInput], Awaitable[None]]
@@ -58,13 +60,28 @@ async def connect_stdio(
     sends_size: bool,
     keys: DetachKeys | None,
     signals: Sequence[int] = (),
+    announces_detach: bool = False,
 ) -> int:
-    """Forward standard input and `signals`, and print the output. Return the exit code, or 0 after detaching."""
+    """Forward standard input and `signals`, and print the output. Return the exit code, or 0 after detaching.
+
+    `announces_detach` is for an exec with `hangs_up`, whose node would take detaching for a lost connection.
+    """
+    is_detaching = False
+
+    async def send_input() -> None:
+        nonlocal is_detaching
+        is_detaching = await _send_input(send, keys)
+        if is_detaching and announces_detach:
+            await send(pb.ExecInput(hang_up=True))
+            await asyncio.sleep(_DETACH_SECONDS)  # the answer ends the output, and so cancels this
+        if is_detaching:
+            raise _Detached
+
     # Raised only after the task group has ended, which would wrap it in an ExceptionGroup.
     code, failure = 0, None
     try:
         async with asyncio.TaskGroup() as tasks:
-            senders = [tasks.create_task(_send_input(send, keys))] if reads_input else []
+            senders = [tasks.create_task(send_input())] if reads_input else []
             senders += [tasks.create_task(_send_sizes(send))] if sends_size else []
             senders += [tasks.create_task(_send_signals(send, signals))] if signals else []
             try:
@@ -77,7 +94,7 @@ async def connect_stdio(
         code = 0
     if failure is not None:
         raise failure
-    return code
+    return 0 if is_detaching else code
 
 
 async def _print_output(outputs: AsyncIterator[pb.ExecOutput]) -> int:
@@ -86,6 +103,8 @@ async def _print_output(outputs: AsyncIterator[pb.ExecOutput]) -> int:
     async for output in outputs:
         is_running = True
         kind = output.WhichOneof("kind")
+        if kind == "detached":
+            break
         if kind == "end":
             if output.end.error:
                 echo_stderr(f"Error: {escape_message(output.end.error)}")
@@ -99,14 +118,16 @@ async def _print_output(outputs: AsyncIterator[pb.ExecOutput]) -> int:
     return 0
 
 
-async def _send_input(send: Send, keys: DetachKeys | None) -> None:
+async def _send_input(send: Send, keys: DetachKeys | None) -> bool:
+    """Return whether the detach keys have ended the input."""
     async for chunk in standard_input():
         data, is_detaching = keys.feed(chunk) if keys else (chunk, False)
         if data:
             await send(pb.ExecInput(data=data))
         if is_detaching:
-            raise _Detached
+            return True
     await send(pb.ExecInput(close=True))
+    return False
 
 
 async def _send_sizes(send: Send) -> None:

@@ -5,7 +5,7 @@ from collections.abc import Coroutine, Sequence
 from contextlib import nullcontext
 from typing import Any, Final, TypeVar
 
-from pyswarm.cli.client.relay import StreamBroken, connect_relay, describe_task, is_service_target
+from pyswarm.cli.client.relay import StreamBroken, connect_relay, describe_task, execute_with_hang_up, is_service_target
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.tasks.terminal import raw_terminal, require_raw_mode, terminal_size
 from pyswarm.cli.commands.containers.stdio_stream import check_attachable, connect_stdio
@@ -41,7 +41,10 @@ def execute_in_task(
 
     async def execute() -> int:
         settings.announce_context()
-        async with connect_relay(settings, container=container) as relay, relay.execute(target, config) as stream:
+        async with (
+            connect_relay(settings, container=container) as relay,
+            execute_with_hang_up(relay, target, config) as stream,
+        ):
             if is_service_target(target, stream.task):
                 echo_stderr(escape_line(f"Using task {describe_task(stream.task)}"))
             with raw_terminal() if is_interactive else nullcontext():
@@ -51,6 +54,7 @@ def execute_in_task(
                     reads_input=config.stdin,
                     sends_size=is_interactive,
                     keys=keys if config.tty else None,
+                    announces_detach=config.hangs_up,
                 )
 
     return run_stream(execute())

@@ -5,15 +5,14 @@ and `started`, `exit` and `error` to it. A browser reads a WebSocket as fast as 
 """
 
 import asyncio
-from contextlib import AsyncExitStack, suppress
+from contextlib import suppress
 from typing import Annotated, Final
 
 import msgspec
 from aiohttp import WSMsgType, web
 
-from pyswarm.cli.client.relay import RelayClient, RelayStream, sending
-from pyswarm.common import previous_release
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Reason, ResourceExhausted, SwarmError
+from pyswarm.cli.client.relay import RelayClient, RelayStream, execute_with_hang_up, sending
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, ResourceExhausted, SwarmError
 from pyswarm.proto.v1.runtime_pb2 import ExecConfig, ExecInput, TerminalSize
 
 SHELL: Final = (
@@ -68,16 +67,8 @@ async def receive_open(socket: web.WebSocketResponse) -> Open:
 async def run_shell(socket: web.WebSocketResponse, relay: RelayClient, request: Open, *, cluster: str) -> None:
     """Run until the shell exits. Raises SwarmError, or ConnectionError if the page goes away, which ends the shell."""
     size = TerminalSize(rows=request.rows, columns=request.columns)
-    config = ExecConfig(args=SHELL, env=["TERM=xterm-256color"], tty=True, stdin=True, size=size, hangs_up=True)
-    async with AsyncExitStack() as stack:
-        try:
-            stream = await stack.enter_async_context(relay.execute(request.task, config))
-        except InvalidArgument as error:
-            if not (previous_release.MANAGERS_LACK_HANG_UP and error.reason is Reason.UNKNOWN_FIELD):
-                raise
-            config.hangs_up = False
-            stream = await stack.enter_async_context(relay.execute(request.task, config))
-
+    config = ExecConfig(args=SHELL, env=["TERM=xterm-256color"], tty=True, stdin=True, size=size)
+    async with execute_with_hang_up(relay, request.task, config) as stream:
         task = stream.task
         with suppress(ConnectionError):  # the session notices it too, and hangs up
             await socket.send_json({"type": "started", "task": task.name, "node": task.node_name, "cluster": cluster})

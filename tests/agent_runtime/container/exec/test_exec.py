@@ -230,6 +230,19 @@ async def test_a_terminal_that_hangs_up_ends_with_the_job_of_its_shell(host: Run
     assert (await execute(host, *sh("while ps | grep -q '[s]leep 7531'; do sleep 0.05; done"))).code == 0
 
 
+async def test_a_terminal_that_would_hang_up_lets_its_command_finish_after_the_detach_keys(host: RuntimeHost) -> None:
+    script = sh("until test -e /detached; do sleep 0.05; done; sleep 0.3; touch /finished")
+    detach = [pb.ExecInput(hang_up=True)]
+    call = host.stub.ExecContainer(iter(inputs(*script, then=detach, stdin=True, tty=True, hangs_up=True)))
+    pid: int = (await call.read()).pid
+    assert (await call.read()).detached
+    call.cancel()
+
+    await execute(host, "touch", "/detached")
+    await host.gone(pid)
+    assert (await execute(host, "ls", "/finished")).code == 0
+
+
 async def test_a_caller_that_only_awaits_the_exit_status_gets_that_of_the_hangup(host: RuntimeHost) -> None:
     result = await execute(host, "cat", then=[pb.ExecInput(hang_up=True)], tty=True, stdin=True)
     assert result.code == 128 + signal.SIGHUP
