@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 
 from pyswarm.agent_runtime.container.logs.archive import LogArchive, eviction_until
-from pyswarm.agent_runtime.container.logs.file import path_of
+from pyswarm.agent_runtime.container.logs.file import path_of, remove_files, time_range
 from pyswarm.agent_runtime.container.logs.format import STREAMS, LogChunk
 from pyswarm.agent_runtime.container.logs.retention import ArchivedLog, LogOwner
 from pyswarm.agent_runtime.kernel.files.trees import remove_tree
@@ -59,29 +59,39 @@ class _IncomingLog:
         self.directory = archive.root / f".new-{os.urandom(8).hex()}"
         self.directory.mkdir()
         self._number = 1
-        self._room_bytes = archive.max_bytes()
+        self._file_bytes = 0
+        self._file_bytes_max = archive.max_bytes() // 2
+        """A log that exceeds the archive's budget keeps its last two files."""
         self._has_lines = False
+        self._is_shortened = False
 
     async def add(self, message: pb.LogMessage) -> None:
         if message.gap.kind == pb.LogGap.ROTATED and not self._has_lines:
             self._number = 2  # as after a rotation
         chunks = [chunk for chunk in message.pieces if chunk.stream in STREAMS and math.isfinite(chunk.timestamp)]
-        self._room_bytes -= message.ByteSize()
-        if chunks and self._room_bytes >= 0:
-            self._has_lines = True
-            await run_to_completion(partial(_append, self.directory, self._number, chunks))
+        if not chunks:
+            return
+
+        if self._file_bytes > self._file_bytes_max:
+            self._is_shortened |= path_of(self.directory, self._number - 1, "index").exists()
+            await run_to_completion(partial(remove_files, self.directory, self._number - 1))
+            self._number, self._file_bytes = self._number + 1, 0
+        self._has_lines = True
+        self._file_bytes += message.ByteSize()
+        await run_to_completion(partial(_append, self.directory, self._number, chunks))
 
     async def finish(self, now: float) -> None:
-        if self._room_bytes < 0:
-            await self._archive.note_evictions([eviction_until(self._owner, now)])
-        if self._room_bytes < 0 or not self._has_lines:
+        if self._is_shortened:
+            await self._archive.note_evictions([eviction_until(self._owner, min(now, time_range(self.directory)[0]))])
+        if not self._has_lines:
             await run_to_completion(partial(remove_tree, str(self.directory)))
             return
 
         # A node that tries again replaces its first copy.
         key = "/".join((self._owner.node_id, self._owner.task_id, self._owner.container))
         name = FOREIGN_LOG_PREFIX + hashlib.sha256(key.encode()).hexdigest()[:32]
-        await self._archive.erase({name})
+        logs, _ = await self._archive.contents()
+        await self._archive.erase({each.name for each in logs if each.name.startswith(name)})
         self._archive.add(self.directory, name, ArchivedLog(self._owner, now))
 
 

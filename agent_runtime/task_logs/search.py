@@ -22,7 +22,7 @@ from pyswarm.agent_runtime.container.logs.retention import LogOwner
 from pyswarm.agent_runtime.task_logs.scanner import LogScanner, Progress
 from pyswarm.agent_runtime.threads import run_in
 from pyswarm.common.log import get_logger
-from pyswarm.common.rules.tasks.log_search import LineSelector
+from pyswarm.common.rules.tasks.log_search import SEARCH_BEGUN, LineSelector
 from pyswarm.proto.v1 import logs_pb2 as pb
 from pyswarm.proto.v1.types_pb2 import LogLines
 
@@ -31,6 +31,8 @@ log = get_logger(__name__)
 _THREADS: Final = ThreadPoolExecutor(1, "log-search")
 """Searches take turns in one thread, so that any number of them leaves time to start and stop containers."""
 _TURN_SECONDS: Final = 0.05
+_KEEPALIVE_SECONDS: Final = 1.0
+"""The agent gives up a search that stays silent, and finding where a tail starts can take minutes."""
 _MESSAGE_BYTES: Final = 1024 * 1024
 _CHUNK_OVERHEAD_BYTES: Final = 64
 
@@ -71,13 +73,20 @@ async def search_logs(
 
     readable = await run_in(_THREADS, partial(_with_time_ranges, candidates))
     if options.tail > 0:
-        options.since = await _tail_start(readable, options)
+        sent_at = monotonic()
+        async with aclosing(_tail_starts(readable, request.options)) as estimates:
+            async for estimate in estimates:
+                options.since = estimate
+                if monotonic() > sent_at + _KEEPALIVE_SECONDS:
+                    yield pb.LogMessage(reached=SEARCH_BEGUN)
+                    sent_at = monotonic()
     readable = [each for each in readable if each.last_at >= options.since]
 
     # Whether a user may see a log must not depend on its content, so every log is announced.
     for each in candidates:
         yield pb.LogMessage(source=source_of(each.owner))
-    for owner in namesakes.values() if options.tail < 0 else ():
+    is_tail_filled = options.tail == 0 or options.since > request.options.since
+    for owner in () if is_tail_filled else namesakes.values():
         yield _gap(owner, pb.LogGap.NAMESAKE)
     for message in await run_in(_THREADS, lambda: [*_known_gaps(candidates, readable, evictions, selection, options)]):
         yield message
@@ -167,33 +176,32 @@ def _gap(owner: LogOwner, kind: "pb.LogGap.Kind.ValueType", *, until: float = 0.
     return pb.LogMessage(source=source_of(owner), gap=pb.LogGap(kind=kind, until=until))
 
 
-async def _tail_start(logs: Iterable[StoredLog], options: pb.LogOptions) -> float:
-    """Return a time from which the logs together have the last `tail` lines, or hits with the lines before them."""
+async def _tail_starts(logs: Iterable[StoredLog], options: pb.LogOptions) -> AsyncGenerator[float]:
+    """Yield ever later times from which the logs have their last `tail` lines, or hits with the lines before them."""
     newest: list[float] = []  # a heap
     for each in sorted(logs, key=lambda each: each.last_at, reverse=True):
         is_complete = len(newest) == options.tail
         if each.last_at < (newest[0] if is_complete else options.since):
             break
         try:
-            starts = await (_last_hits if options.text else _last_lines)(each, options)
+            async with aclosing((_last_hits if options.text else _last_lines)(each, options)) as batches:
+                async for starts in batches:
+                    for start in starts:
+                        (heapq.heappushpop if len(newest) == options.tail else heapq.heappush)(newest, start)
+                    yield newest[0] if len(newest) == options.tail else options.since
         except OSError:
             continue  # the scan that follows reports it
-        for start in starts:
-            (heapq.heappushpop if len(newest) == options.tail else heapq.heappush)(newest, start)
-    return newest[0] if len(newest) == options.tail else options.since
 
 
-async def _last_lines(stored: StoredLog, options: pb.LogOptions) -> Iterable[float]:
-    files, timestamps = ContainerLog(stored.directory(), max_file_bytes=0, max_files=1), list[float]()
+async def _last_lines(stored: StoredLog, options: pb.LogOptions) -> AsyncGenerator[Iterable[float]]:
+    files = ContainerLog(stored.directory(), max_file_bytes=0, max_files=1)
     async with aclosing(read_log(files, tail=options.tail, since=options.since, until=options.until)) as batches:
         async for lines in batches:
-            for line in lines:
-                timestamps += [line.timestamp] * line.lines
-    return timestamps
+            yield [line.timestamp for line in lines for _ in range(line.lines)]
 
 
-async def _last_hits(stored: StoredLog, options: pb.LogOptions) -> Iterable[float]:
-    """Return, for each of the last hits, the timestamp of the first line that is shown with it."""
+async def _last_hits(stored: StoredLog, options: pb.LogOptions) -> AsyncGenerator[Iterable[float]]:
+    """Yield an empty batch after each turn, and then, for each of the last hits, the time of its first shown line."""
     starts: deque[float] = deque(maxlen=options.tail)
     recent: deque[float] = deque(maxlen=options.context + 1)
 
@@ -211,8 +219,8 @@ async def _last_hits(stored: StoredLog, options: pb.LogOptions) -> Iterable[floa
 
     with closing(_scanner(stored, options).scan()) as scan:
         while await run_in(_THREADS, partial(count, scan)):
-            pass
-    return starts
+            yield ()
+    yield starts
 
 
 def _scanner(stored: StoredLog, options: pb.LogOptions) -> LogScanner:

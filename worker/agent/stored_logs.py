@@ -27,6 +27,8 @@ _RETRY_SECONDS: Final = 5.0
 _RETRY_SECONDS_MAX: Final = 300.0
 _PASS_ON_SECONDS: Final = 3600.0
 _ERASE_SECONDS: Final = 10.0
+_SILENCE_SECONDS_MAX: Final = 30.0
+"""A runtime that searches reports its progress every second."""
 
 
 class StoredLogs:
@@ -111,9 +113,14 @@ async def search_stored_logs(
         future.tail, future.since = -1, max(requested.since, now)
 
     search = NodeLogsStub(stored.runtime).SearchLogs(pb.SearchLogsRequest(selection=selection, options=past))
+    messages = aiter(search)
     try:
-        async for message in search:
+        # Only the runtime's time counts: `emit` waits for as long as the client does not read.
+        while (message := await asyncio.wait_for(anext(messages, None), _SILENCE_SECONDS_MAX)) is not None:
             await emit(message)
+    except TimeoutError:
+        reason = f"its runtime has not answered for {_SILENCE_SECONDS_MAX:.0f} s"
+        await emit(pb.LogMessage(note=f"failed to search its logs: {reason}"))
     except SwarmError as error:
         if previous_release.RUNTIMES_LACK_LOG_ARCHIVE and error.reason == Reason.UNKNOWN_METHOD:
             return await _without_archive(subscription, emit)

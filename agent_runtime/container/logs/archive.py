@@ -22,6 +22,7 @@ from msgspec.structs import replace
 
 from pyswarm.agent_runtime.container.logs.drivers import details_of
 from pyswarm.agent_runtime.container.logs.file import ContainerLog, time_range
+from pyswarm.agent_runtime.container.logs.log_end import copy_end
 from pyswarm.agent_runtime.container.logs.retention import ArchivedLog, LogOwner, budget_bytes, plan_evictions
 from pyswarm.agent_runtime.container.record import ContainerRecord
 from pyswarm.agent_runtime.kernel.files import small_files
@@ -44,6 +45,8 @@ _CHECK_SECONDS: Final = 30.0
 """The disk also fills up, and logs expire, while no container is removed."""
 _BATCH_SECONDS: Final = 1.0
 _BLOCK_BYTES: Final = 4096
+_OVERHEAD_BYTES: Final = 5 * _BLOCK_BYTES
+"""Of a shortened log: its directory, its owner, and the last blocks of its three files."""
 
 
 class Eviction(Struct, frozen=True):
@@ -70,7 +73,7 @@ def owner_of(record: ContainerRecord) -> LogOwner | None:
         task_name=config.labels.get("pyswarm.task.name", "").removesuffix(f".{task_id}"),
         service_id=config.labels.get("pyswarm.service", ""),
         service_name=config.labels.get("pyswarm.service.name", ""),
-        stack=config.labels.get(STACK_LABEL, ""),
+        stack=config.stack or config.labels.get(STACK_LABEL, ""),
         release=config.release,
         task_created_at=config.task_created_at or record.created.created_at,
         details=details_of(record),
@@ -151,12 +154,18 @@ class LogArchive:
             now, logs = self._clock.now(), list(self._logs.values())
             expired = [each for each in logs if each.archived_at + RETENTION_SECONDS <= now]
             current = [each for each in logs if each.archived_at + RETENTION_SECONDS > now]
-            evicted = await run_to_completion(partial(plan_evictions, current, max_bytes=self.max_bytes()))
-            await self._erase([*expired, *evicted])
+            plan = await run_to_completion(partial(plan_evictions, current, max_bytes=self.max_bytes()))
+            await self._erase([*expired, *plan.deleted])
+            lost_until = {each: each.last_at for each in plan.deleted}
+            for each, size_bytes in plan.shortened.items():
+                lost_until[each] = await self._shorten(each, size_bytes)
 
             evictions = [each for each in self._evictions if each.expires_at > now]
-            if evicted or evictions != self._evictions:
-                added = (Eviction(each.owner, each.last_at, each.archived_at + RETENTION_SECONDS) for each in evicted)
+            if lost_until or evictions != self._evictions:
+                added = (
+                    Eviction(each.owner, until, each.archived_at + RETENTION_SECONDS)
+                    for each, until in lost_until.items()
+                )
                 await self._store_evictions(_with_evictions(evictions, added))
 
     async def erase(self, names: Collection[str] | None = None) -> None:
@@ -176,6 +185,23 @@ class LogArchive:
             free_bytes=disk.f_bavail * disk.f_frsize,
             archive_bytes=sum(each.size_bytes for each in self._logs.values()),
         )
+
+    async def _shorten(self, archived: ArchivedLog, size_bytes: int) -> float:
+        """Replace a log with its end, and return the time up to which it has lost lines. Raises OSError."""
+        end = self.root / f".new-{os.urandom(8).hex()}"
+        try:
+            await run_to_completion(partial(copy_end, self.root / archived.name, end, size_bytes - _OVERHEAD_BYTES))
+            first_at, _ = time_range(end)
+            # Under another name, so that a search which is reading the log notices.
+            name = f"{archived.name.partition('.')[0]}.{os.urandom(4).hex()}"
+            self.add(end, name, ArchivedLog(archived.owner, archived.archived_at))
+        except OSError as error:
+            log.warning("failed to keep the end of an archived log", directory=self.root / archived.name, error=error)
+            first_at = 0.0
+            if os.path.exists(end):
+                await run_to_completion(partial(remove_tree, str(end)))
+        await self._erase([archived])
+        return first_at or archived.last_at
 
     async def _erase(self, logs: Collection[ArchivedLog]) -> None:
         if logs:

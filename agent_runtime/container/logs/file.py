@@ -136,7 +136,7 @@ class ContainerLog:
             previous.close()
             self._accounted_bytes = 0
             for old in numbers(self.directory)[: -self._max_files]:
-                _remove(self.directory, old)
+                remove_files(self.directory, old)
             if self._compressor is not None:
                 self._compressor.wake()
         if not self._max_file_bytes:
@@ -302,7 +302,7 @@ def _full_files(directory: Path) -> list[Path]:
     return [path_of(directory, number, kind) for number, kind in full]
 
 
-def _remove(directory: Path, number: int) -> None:
+def remove_files(directory: Path, number: int) -> None:
     stream_files = (f"{stream}{suffix}" for stream in STREAMS for suffix in ("", SUFFIX, UNFINISHED))
     for kind in (*stream_files, "index"):  # delete the index last: files without one would never be removed
         path_of(directory, number, kind).unlink(missing_ok=True)

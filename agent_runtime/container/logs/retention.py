@@ -2,9 +2,10 @@
 
 Space is shared by max-min fairness: first among the nodes that the logs come from, then among a node's stacks, and then
 among a stack's services. Whoever uses the most loses its oldest log, so a noisy service only pushes out its own.
+A service's last log is shortened instead, unless it is small: its end may explain a crash.
 """
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 
 from msgspec import Struct
@@ -17,6 +18,9 @@ PRESSED_BYTES_MIN: Final = 32 * 1024**2
 """What the archive may hold even on a disk that is short of space: the last logs may explain why it is."""
 LOGS_MAX: Final = 5000
 """Bounds the inodes, and the memory and time that listing the archive takes."""
+END_BYTES_MIN: Final = 64 * 1024
+END_BYTES_MAX: Final = 16 * 1024**2
+"""What a shortened log keeps. It is copied, while searches wait and perhaps on a disk that is nearly full."""
 
 
 class LogOwner(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -46,6 +50,13 @@ class ArchivedLog(Struct, frozen=True, omit_defaults=True, gc=False):
     last_at: float = 0.0
 
 
+class EvictionPlan(Struct, frozen=True):
+    """`shortened` has the bytes that each log keeps of its end."""
+
+    deleted: Sequence[ArchivedLog] = ()
+    shortened: Mapping[ArchivedLog, int] = {}
+
+
 def budget_bytes(configured: int | None, *, total_bytes: int, free_bytes: int, archive_bytes: int) -> int:
     """Return how much the archive may hold. It shrinks before the node would report that it is short of space."""
     share = min(AUTO_BYTES_MAX, total_bytes * DISK_PERCENT // 100) if configured is None else configured
@@ -53,26 +64,31 @@ def budget_bytes(configured: int | None, *, total_bytes: int, free_bytes: int, a
     return min(share, max(room, PRESSED_BYTES_MIN))
 
 
-def plan_evictions(logs: Collection[ArchivedLog], *, max_bytes: int, max_logs: int = LOGS_MAX) -> list[ArchivedLog]:
-    """Return the logs to delete so that the others fit."""
-    by_size = _evict(logs, max_bytes, lambda log: log.size_bytes)
-    evicted = {log.name for log in by_size}
-    return by_size + _evict([log for log in logs if log.name not in evicted], max_logs, lambda _: 1)
+def plan_evictions(logs: Collection[ArchivedLog], *, max_bytes: int, max_logs: int = LOGS_MAX) -> EvictionPlan:
+    """Return the logs to delete or shorten so that the rest fits."""
+    kept_bytes = _evict(logs, max_bytes, lambda log: log.size_bytes)
+    kept_bytes |= _evict([log for log in logs if kept_bytes.get(log) != 0], max_logs, lambda _: 1)
+    return EvictionPlan(
+        deleted=[log for log, size in kept_bytes.items() if not size],
+        shortened={log: size for log, size in kept_bytes.items() if size},
+    )
 
 
-def _evict(logs: Collection[ArchivedLog], limit: int, cost_of: Callable[[ArchivedLog], int]) -> list[ArchivedLog]:
+def _evict(logs: Collection[ArchivedLog], limit: int, cost_of: Callable[[ArchivedLog], int]) -> dict[ArchivedLog, int]:
+    """Return the remaining cost of each log that has to give way."""
     if sum(map(cost_of, logs)) <= limit:
-        return []
+        return {}
 
     root = _Share()
     for log in sorted(logs, key=lambda log: log.archived_at, reverse=True):
         owner = log.owner
         root.add((owner.node_id, owner.stack or f"/{owner.service_name}", owner.service_name), log, cost_of(log))
 
-    evicted = []
+    remaining = {}
     while root.cost > limit:
-        evicted.append(root.evict()[0])
-    return evicted
+        log, _, after = root.evict()
+        remaining[log] = after
+    return remaining
 
 
 class _Share:
@@ -90,9 +106,18 @@ class _Share:
         else:
             self.logs.append((log, cost))
 
-    def evict(self) -> tuple[ArchivedLog, int]:
+    def evict(self) -> tuple[ArchivedLog, int, int]:
+        """Return a log with its cost before and after."""
         # Among equals, `max` returns the first: with `reversed`, the one whose newest log is the oldest.
         largest = max(reversed(self.parts.values()), key=lambda part: part.cost, default=None)
-        log, cost = self.logs.pop() if largest is None else largest.evict()
-        self.cost -= cost
-        return log, cost
+        log, before, after = self._evict_oldest() if largest is None else largest.evict()
+        self.cost -= before - after
+        return log, before, after
+
+    def _evict_oldest(self) -> tuple[ArchivedLog, int, int]:
+        log, cost = self.logs.pop()
+        end_bytes = min(cost // 2, END_BYTES_MAX)
+        if self.logs or end_bytes < END_BYTES_MIN:
+            return log, cost, 0
+        self.logs.append((log, end_bytes))
+        return log, cost, end_bytes

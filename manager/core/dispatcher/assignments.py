@@ -296,6 +296,13 @@ def _may_change_in_place(assigned: AssignedTask) -> bool:
     return bool(has_files or assigned.revision.ports)
 
 
+def stacks_of_new_tasks(snapshot: Snapshot, tasks: Iterable[AssignedTask]) -> dict[str, str]:
+    """Return, by task id, the stack that each task's log still belongs to once its service is gone."""
+    new_tasks = (assigned.task for assigned in tasks if assigned.task.state <= TaskState.ASSIGNED)
+    services = {task.id: snapshot.service(task.service_id) for task in new_tasks}
+    return {task_id: service.stack for task_id, service in services.items() if service is not None and service.stack}
+
+
 def releases_of_new_tasks(snapshot: Snapshot, tasks: Iterable[AssignedTask]) -> dict[str, int]:
     """Return, by task id, the release of its stack that each task starts under. Its log is found by that number."""
     numbers = {}

@@ -12,7 +12,7 @@ from pyswarm.agent_runtime.container.logs.archive import LogArchive
 from pyswarm.agent_runtime.container.logs.file import ContainerLog
 from pyswarm.agent_runtime.container.logs.retention import ArchivedLog, LogOwner, budget_bytes, plan_evictions
 from pyswarm.agent_runtime.task_logs.servicer import NodeLogsService
-from pyswarm.common.rules.tasks.log_search import RETENTION_SECONDS
+from pyswarm.common.rules.tasks.log_search import RETENTION_SECONDS, SEARCH_BEGUN
 from pyswarm.proto.v1 import logs_pb2 as pb
 
 KIB, GIB = 1024, 1024**3
@@ -72,13 +72,34 @@ async def test_a_noisy_service_loses_only_its_own_oldest_logs_and_the_search_say
     assert await node.search(text="run", since=node.clock.now()) == (["run 19 of web"], set())
 
 
+@pytest.mark.parametrize("file_bytes", [0, 700 * KIB])
+@pytest.mark.parametrize("is_imported", [False, True])
+async def test_a_log_that_exceeds_the_budget_keeps_its_end(tmp_path: Path, file_bytes: int, is_imported: bool):
+    node, worker = Node(tmp_path / "node", 400 * KIB), Node(tmp_path / "worker")
+    node.run_task("quiet", "db", "ready")
+    lines = [f"{number:04} {'x' * KIB}" for number in range(1000)]
+    bursts = ["\n".join(lines[start : start + 50]) for start in range(0, len(lines), 50)]
+    (worker if is_imported else node).run_task("noisy", "web", *bursts, file_bytes=file_bytes)
+    if is_imported:
+        export = [message async for message in worker.service.ExportLogs(pb.ExportLogsRequest(), None)]
+        node.clock.advance(100)
+        await node.service.ImportLogs(streamed(export), None)
+    await node.archive.collect()
+    assert node.disk_bytes() <= 400 * KIB
+
+    chunks, gaps = await Node(node.root).search()
+    chunks.remove("ready")
+    kept = "\n".join(chunks).split("\n")
+    assert (len(kept) >= 100, kept, ("EVICTED", "web") in gaps) == (True, lines[-len(kept) :], True)
+
+
 def test_a_stack_gains_nothing_from_more_services_or_more_logs():
     owners = [LogOwner(stack="few", service_name="db")] * 30
     owners += [LogOwner(stack="many", service_name=f"s{number % 50}") for number in range(500)]
     logs = [ArchivedLog(owner, float(number), str(number), size_bytes=1) for number, owner in enumerate(owners)]
 
     for limits in ({"max_bytes": 40}, {"max_bytes": 1000, "max_logs": 40}):
-        kept = set(logs) - set(plan_evictions(logs, **limits))
+        kept = set(logs) - set(plan_evictions(logs, **limits).deleted)
         assert Counter(log.owner.stack for log in kept) == {"few": 20, "many": 20}
 
 
@@ -114,6 +135,15 @@ async def test_a_damaged_log_is_reported_and_the_others_are_read(tmp_path: Path)
     node.run_task("t2", "db", "intact")
     (node.archive.root / "t1/000001.stdout").rename(node.archive.root / "t1/000001.stdout.gz")
     assert await node.search() == (["intact"], {("DAMAGED", "web")})
+
+
+async def test_a_search_for_the_last_hits_shows_that_it_is_alive(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr("pyswarm.agent_runtime.task_logs.search._KEEPALIVE_SECONDS", -1.0)
+    node = Node(tmp_path)
+    node.run_task("t1", "web", "hay")
+    request = pb.SearchLogsRequest(selection={"stack": "shop"}, options={"tail": 1, "text": "hit"})
+    messages = [message async for message in node.service.SearchLogs(request, None)]
+    assert [message.reached for message in messages[:2]] == [SEARCH_BEGUN] * 2
 
 
 async def streamed(messages: Iterable[pb.LogMessage], error: Exception | None = None) -> AsyncIterator[pb.LogMessage]:

@@ -24,7 +24,7 @@ from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import NotFound
-from pyswarm.proto.model.objects import STACK_LABEL
+from pyswarm.proto.model.releases import Stack
 from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.model.users import User, UserRole
 from pyswarm.proto.v1 import logs_pb2, logs_pb2_grpc, users_pb2, users_pb2_grpc
@@ -53,8 +53,7 @@ async def read(connect: Connect, **query: Any) -> tuple[list[str], list[str]]:
 
 async def run(worker: RelayWorker, name: str, script: str) -> None:
     """Return once the service has printed what its script prints."""
-    labels = {STACK_LABEL: name.partition("_")[0]}
-    await worker.run_service(name, f"{script}; touch /printed; exec sleep 1000", labels=labels)
+    await worker.run_service(name, f"{script}; touch /printed; exec sleep 1000")
     (task,) = worker.running(name)
     await eventually((worker.host.paths.containers / task.id / "upper/printed").exists)
 
@@ -106,6 +105,7 @@ async def test_a_reused_name_hides_earlier_logs_from_those_who_could_not_read_th
     await run(worker, "blog_web", "echo first secret")
     users["during"] = cluster.add_user("during", UserRole.VIEWER, stacks=("blog",))
     await remove(worker, "blog_web")
+    cluster.write(Create(Stack("blog", created_at=1.0)))  # a record can outlast the services, as after a failed deploy
 
     users["after"] = cluster.add_user("after", UserRole.OPERATOR, stacks=("blog",))
     users["prefix"] = cluster.add_user("prefix", UserRole.VIEWER, stacks=("bl*",))
@@ -135,8 +135,9 @@ async def test_a_reused_name_hides_earlier_logs_from_those_who_could_not_read_th
         with pytest.raises(NotFound):
             await read(lambda: outsider.channel(cluster.leader), **query)
 
-    lines, (gap,) = await read(cluster.leader.root_channel, name="blog_web")
-    assert (lines, "an earlier service named blog_web" in gap) == (["second secret"], True)
+    for query in ({}, {"tail": 5000}):
+        lines, (gap,) = await read(cluster.leader.root_channel, name="blog_web", **query)
+        assert (lines, "an earlier service named blog_web" in gap) == (["second secret"], True)
 
 
 async def test_nodes_that_are_down_or_removed_are_named(worker: RelayWorker):

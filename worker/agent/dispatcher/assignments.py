@@ -139,6 +139,7 @@ def _parse_task(update: pb.TaskAssignment) -> AcceptedTask:
         status=task.status,
         merge_images_since=update.merge_images_since,
         release=update.release,
+        stack=update.stack,
         metadata_access=MetadataAccess(update.metadata_access),
     )
 

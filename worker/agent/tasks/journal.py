@@ -51,6 +51,7 @@ class AcceptedTask(Struct, frozen=True, omit_defaults=True):
     merge_images_since: float = 0.0
     release: int = 0
     """The release of its stack that it was first assigned under."""
+    stack: str = ""
     metadata_access: MetadataAccess = MetadataAccess.KEPT
     finished_hooks: int = 0
     """How many of its post-start hooks have succeeded."""

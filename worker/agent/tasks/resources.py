@@ -258,6 +258,7 @@ class ContainerResource(TaskResource):
         if member.spec.secrets:
             variables = context.secrets.variables(task.task.id, member.spec, container=member.companion_name)
             config.secret_variables.extend(variables)
+        config.stack = task.stack
         if context.paths is not None:
             map_docker_paths(config, context.paths)
             add_kept_files(config, task, member)

@@ -23,9 +23,11 @@ _ON_BOTH: Final = frozenset(
     """image entrypoint args env dir user hostname labels network_namespace dns_servers dns_search tty open_stdin
     stop_signal stop_grace_period_seconds log_driver limits.nano_cpus limits.memory_bytes mounts.type mounts.source
     mounts.target mounts.read_only mounts.no_copy mounts.create_source mounts.volume.driver mounts.volume.labels
-    machines_resolver""".split()  # noqa: SIM905
+    machines_resolver stack""".split()  # noqa: SIM905
 )
-"""`machines_resolver` needs no translation: the Engine handles a resolver on the machine's loopback by itself."""
+"""`machines_resolver` needs no translation: the Engine handles a resolver on the machine's loopback by itself. Nor does
+`stack`, which is for the archive of logs that the Engine lacks.
+"""
 
 _ON_LINUX: Final = _ON_BOTH | frozenset(
     """capability_add capability_drop read_only init extra_hosts dns_options sysctls ulimits groups oom_score_adj

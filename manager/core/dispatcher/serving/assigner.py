@@ -17,6 +17,7 @@ from pyswarm.manager.core.dispatcher.assignments import (
     assignments_of,
     difference,
     releases_of_new_tasks,
+    stacks_of_new_tasks,
     with_final_updates,
 )
 from pyswarm.manager.core.dispatcher.networks.sent_networks import SentNetworks
@@ -144,8 +145,14 @@ class Assigner:
         if self._sequence and not (changed or network_update or wants_receipt):
             return None
         self._sequence += 1
-        task_releases = releases_of_new_tasks(table.snapshot, changed.update)
-        message = PendingMessage(self._sequence, changed, network_update, wants_receipt, releases=task_releases)
+        message = PendingMessage(
+            self._sequence,
+            changed,
+            network_update,
+            wants_receipt,
+            releases=releases_of_new_tasks(table.snapshot, changed.update),
+            stacks=stacks_of_new_tasks(table.snapshot, changed.update),
+        )
         if self._resume_digests:
             message = replace(
                 message,

@@ -55,6 +55,8 @@ class PendingMessage(Struct, frozen=True):
     stored_statuses: tuple[int, ...] = ()
     releases: Mapping[str, int] = {}
     """The releases of the new tasks among `changed`, by task id. An agent keeps the first one that it gets."""
+    stacks: Mapping[str, str] = {}
+    """Their stacks, likewise."""
 
     @property
     def is_complete(self) -> bool:
@@ -197,6 +199,7 @@ def _parts(pending: PendingMessage, specs: EncodedSpecs, kinds: Collection[str])
         assignment.CopyFrom(specs.of(assigned))
         assignment.task.CopyFrom(to_message(assigned.task, types_pb2.Task))
         assignment.release = pending.releases.get(assigned.task.id, 0)
+        assignment.stack = pending.stacks.get(assigned.task.id, "")
         tasks += 1
     for task_id in changed.remove:
         part.assignments.withdrawn.add(kind="task", id=task_id)
