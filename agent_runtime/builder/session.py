@@ -7,7 +7,7 @@ from itertools import count
 from typing import Any
 
 from pyswarm.common.clock import Clock
-from pyswarm.proto.errors import FailedPrecondition, SwarmError, Unavailable
+from pyswarm.proto.errors import FailedPrecondition, Problem, SwarmError, Unavailable
 from pyswarm.proto.v1 import build_pb2 as pb
 
 ANSWER_SECONDS = 600.0
@@ -92,8 +92,8 @@ class ClientRequest:
         except TimeoutError:
             raise Unavailable("timed out waiting for the build client", remedy="Build again.") from None
         if answer.error:
-            message, _, remedy = answer.error.partition("\n")
-            raise FailedPrecondition(message, remedy=remedy)
+            problem = Problem.from_output(answer.error)  # clients of every version send their error as one text
+            raise FailedPrecondition(problem.message, remedy=problem.remedy)
         return answer
 
     async def answers(self) -> AsyncIterator[pb.SessionReply]:

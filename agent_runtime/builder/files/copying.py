@@ -89,10 +89,10 @@ def _is_directory(root: int, path: str) -> bool:
 def _directories(root: int, owner: Owner | None) -> Iterator[DirectoryCursor]:
     """Yield a cursor that creates parent directories. On exit, `owner` becomes the owner of those directories."""
     try:
-        with DirectoryCursor(root) as directories:
+        with DirectoryCursor(root, is_layer=False) as directories:
             yield directories
     except BadLayer as error:
-        raise FailedPrecondition(error.message.replace(" in the layer", ""), remedy=_REMEDY) from error
+        raise FailedPrecondition(error.message, remedy=_REMEDY) from error
     for path in sorted(directories.implied - {()}) if owner else ():
         os.chown("/".join(path), *(owner or ()), dir_fd=root, follow_symlinks=False)
 

@@ -64,10 +64,12 @@ def parent_of(root: int, parts: list[str], *, create: bool) -> Iterator[tuple[in
 class DirectoryCursor:
     """Resolves and creates the parent directories of entries below an extraction root. Use as a context manager.
 
-    The path to the last directory stays open, since the next entry is usually in or near it.
+    The path to the last directory stays open, since the next entry is usually in or near it. Errors speak of
+    a layer only if `is_layer`.
     """
 
-    def __init__(self, root: int) -> None:
+    def __init__(self, root: int, *, is_layer: bool = True) -> None:
+        self._is_layer = is_layer
         self.implied: set[tuple[str, ...]] = {()}
         """Paths of directories that have no entry of their own. They inherit their metadata from lower layers."""
         self._root = root
@@ -90,7 +92,7 @@ class DirectoryCursor:
         return EntryLocation(walk.current, parts[-1], (*walk.path, parts[-1]))
 
     def _go_to(self, directory: list[str]) -> None:
-        walk = _Walk(self._root) if self._last is None else self._last[1]
+        walk = _Walk(self._root, is_layer=self._is_layer) if self._last is None else self._last[1]
         self._last = directory, walk
         try:
             walk.descend(walk.rewind_to_common_parent(directory), create=True)
@@ -110,8 +112,9 @@ class DirectoryCursor:
 class _Walk:
     """A path walked down from a directory, with the descriptors opened along it."""
 
-    def __init__(self, root: int) -> None:
+    def __init__(self, root: int, *, is_layer: bool = True) -> None:
         self._root = root
+        self._place = " in the layer" if is_layer else ""
         self._opened: list[tuple[str, int]] = []
         """The directories from the root to here, and their names."""
         self._to_close: list[int] = []
@@ -154,11 +157,11 @@ class _Walk:
                 continue
             if self._enter(part, create=create):
                 if len(self._opened) >= DEPTH_MAX:
-                    raise BadLayer(f"directories are nested more than {DEPTH_MAX} deep in the layer")
+                    raise BadLayer(f"directories are nested more than {DEPTH_MAX} deep{self._place}")
                 continue
             links += 1
             if links > LINKS_FOLLOWED_MAX:
-                raise BadLayer("too many symbolic links on a path in the layer")
+                raise BadLayer(f"too many symbolic links on a path{self._place}")
             target = os.readlink(part, dir_fd=self.current)
             if target.startswith("/"):
                 self._to_close += [descriptor for _, descriptor in self._opened]
@@ -181,7 +184,7 @@ class _Walk:
             if stat.S_ISLNK(mode):
                 return False
             if not (create and is_whiteout(parent, name)):
-                raise BadLayer(f"{name} is used as a directory in the layer but is not one") from None
+                raise BadLayer(f"{name} is used as a directory{self._place} but is not one") from None
             make_directory(parent, name)  # the whiteout hides the lower layers, so this directory is new
             descriptor = os.open(name, _DIRECTORY, dir_fd=parent)
         self._opened.append((name, descriptor))
