@@ -27,9 +27,15 @@ class Refusal(NamedTuple):
     field: str
     message: str
     remedy: str = ""
+    clause: str = ""
+    """If `message` ends by saying that an admin is needed, the part before that. Another refusal may quote it."""
 
     def __str__(self) -> str:
         return ": ".join(filter(None, (f"{self.kind} {self.name}".strip(), self.field, self.message)))
+
+
+def needs_admin(service: str, field: str, clause: str, remedy: str) -> Refusal:
+    return Refusal("service", service, field, f"{clause} and needs an admin", remedy, clause)
 
 
 def raise_refusals(refusals: Iterable[Refusal]) -> None:

@@ -15,7 +15,7 @@ from msgspec.structs import fields
 
 from pyswarm.common.specs import log_settings as logs
 from pyswarm.common.specs.metadata_access import METADATA_LABEL, labelled_access
-from pyswarm.common.specs.refusals import Refusal
+from pyswarm.common.specs.refusals import Refusal, needs_admin
 from pyswarm.common.specs.storage.volume_options import CLUSTER, LOCAL
 from pyswarm.common.validation.host_settings import UNPRIVILEGED_ULIMITS, is_namespaced_sysctl
 from pyswarm.common.values.capability_names import DEFAULT_CAPABILITIES
@@ -65,10 +65,7 @@ class Rule(NamedTuple):
 
 def elevations(service: spec.ServiceSpec) -> list[Refusal]:
     """Return the settings of a service that need an admin."""
-    return [
-        Refusal("service", service.name, field, f"{clause} and needs an admin", remedy)
-        for field, clause, remedy in _findings(service, "")
-    ]
+    return [needs_admin(service.name, field, clause, remedy) for field, clause, remedy in _findings(service, "")]
 
 
 def _findings(record: Struct, path: str) -> Iterator[tuple[str, str, str]]:

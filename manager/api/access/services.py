@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.specs.affinity import parse_affinity
 from pyswarm.common.specs.compose_labels import NAME_LABEL, is_stacks_own_name, names_by_stem
-from pyswarm.common.specs.refusals import Refusal
+from pyswarm.common.specs.refusals import Refusal, needs_admin
 from pyswarm.common.values.image_reference import without_digest
 from pyswarm.common.values.ports import is_chosen_by_node
 from pyswarm.manager.api.access.dns_names import dns_name_refusals
@@ -93,8 +93,8 @@ class ServiceRules:
         if service.id not in self._restrictions_by_id:
             self._restrictions_by_id[service.id] = self._first_restriction(service)
         if (cause := self._restrictions_by_id[service.id]) is not None:
-            message = f"only an admin may change or remove this service, because {cause.message}"
-            yield cause._replace(message=message.removesuffix(" and needs an admin"), remedy=_RESTRICTED_REMEDY)
+            message = f"only an admin may change or remove this service, because {cause.clause or cause.message}"
+            yield cause._replace(message=message, remedy=_RESTRICTED_REMEDY, clause="")
 
     def payload_refusals(self, payload: Payload) -> Iterator[Refusal]:
         """Yield a refusal if any version of this secret or config is used by an object that the operator may not
@@ -111,15 +111,16 @@ class ServiceRules:
     def restrictions(self, spec: ServiceSpec, allocated_ports: Sequence[PortConfig] = ()) -> list[Refusal]:
         """Return the reasons why the operator could not write this spec. Its references need not be resolved."""
         ports = dict.fromkeys((*spec.endpoint_spec.ports, *allocated_ports))
-        findings = [
-            ("endpoint_spec.ports", f"{node_port_clause(port)} and needs an admin", "Publish another port.")
+        node_ports = [
+            needs_admin(spec.name, "endpoint_spec.ports", node_port_clause(port), "Publish another port.")
             for port in ports
             if (port.published_port, port.protocol) in self._other_node_ports
         ]
+        findings: list[Finding] = []
         if (scope := self._rights.scope) is not None:
             findings += [*_port_findings(scope, ports), *_name_findings(scope, self._snapshot, spec)]
             findings += [*self._reference_findings(scope, spec), *_host_findings(scope, spec)]
-        return [*elevations(spec), *(Refusal("service", spec.name, *finding) for finding in findings)]
+        return [*elevations(spec), *node_ports, *(Refusal("service", spec.name, *finding) for finding in findings)]
 
     def _find_restricted_use(self, kind: Referent, name: str) -> str:
         """Describe a restricted use of this secret or config, or of a version of it; "" if there is none."""
@@ -160,7 +161,10 @@ class ServiceRules:
                 continue
             restrictions = self.restrictions(spec_of_revision(self._snapshot, revision))
             if restrictions and (use := self._remaining_use(service, revision.spec_version)):
-                return restrictions[0]._replace(message=f"in {use}, {restrictions[0].message}")
+                cause = restrictions[0]
+                return cause._replace(
+                    message=f"in {use}, {cause.message}", clause=cause.clause and f"in {use}, {cause.clause}"
+                )
         return None
 
     def _remaining_use(self, service: Service, spec_version: int) -> str:
@@ -183,6 +187,7 @@ class ServiceRules:
                 yield cause._replace(
                     message=f"its update may roll back automatically to a spec in which {cause.message}",
                     remedy="Wait until the update has completed, or ask an admin.",
+                    clause="",
                 )
 
     def _taken_name_refusals(self, old: Service | None, new: Service) -> Iterator[Refusal]:
