@@ -122,11 +122,13 @@ class Catalogue:
                 f"{query} is ambiguous: it matches {len(matches)} image IDs", remedy="Use a longer prefix of the ID."
             )
         if not matches:
-            raise NotFound(
+            error = NotFound(
                 f"no such image on this node: {query}",
                 remedy=f"Pull it: `pyswarm image pull {query}`.",
                 reason=Reason.IMAGE_NOT_FOUND,
             )
+            error.subject = f"image {query}"
+            raise error
         return matches[0]
 
     def key_of_name(self, name: str) -> str | None:

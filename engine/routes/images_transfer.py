@@ -193,7 +193,8 @@ async def _save_response(request: Request, names: list[str]) -> Response:
                 async for chunk in call:
                     yield chunk.data
         except NotFound as error:
-            raise NotFound(error.message.replace(" on this node:", ":", 1), remedy="") from error
+            missing = next((name for name in names if error.subject == f"image {name}"), "")
+            raise NotFound(f"no such image: {missing}" if missing else error.message, remedy="") from error
         finally:
             call.cancel()
 

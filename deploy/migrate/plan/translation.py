@@ -19,8 +19,9 @@ from pyswarm.common.specs.constraint import parse_constraint, preference_warning
 from pyswarm.common.specs.storage.single_node_labels import SINGLE_NODE_LABEL
 from pyswarm.common.specs.storage.volume_options import is_node_local_volume
 from pyswarm.common.validation.network import validate_network
-from pyswarm.common.validation.specs import validate_service_spec
+from pyswarm.common.validation.specs import service_problems, validate_service_spec
 from pyswarm.common.values.image_reference import parse_reference
+from pyswarm.common.values.object_name import is_object_name
 from pyswarm.deploy.migrate.plan.compose_containers import compose_label, is_stopped, project_containers
 from pyswarm.deploy.migrate.plan.compose_specs import translate_project
 from pyswarm.deploy.migrate.plan.container_specs import bridge_as_overlay, written_files_note
@@ -39,7 +40,7 @@ from pyswarm.deploy.migrate.plan.service_volumes import ServiceVolumes
 from pyswarm.deploy.migrate.plan.standalone_specs import translate_container
 from pyswarm.engine.docker_json.network_requests import new_network
 from pyswarm.engine.docker_json.read_service import read_service, spread_descriptors
-from pyswarm.proto.errors import FailedPrecondition, SwarmError
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, SwarmError
 from pyswarm.proto.model.networks import BRIDGE, BUILT_IN, OVERLAY, NetworkSpec
 from pyswarm.proto.model.spec import ContainerSpec, PortConfig, ServiceSpec
 from pyswarm.proto.model.states import MountType
@@ -79,7 +80,7 @@ class Translation:
             spec, note = without_early_run(spec, service, self._inventory.swarm.services)
             if note:
                 self._notes.append(note)
-            validate_service_spec(spec)
+            _validate(spec)
         except SwarmError as error:
             return replace(group, blockers=(_blocker(service.name, error),))
         return self._result(replace(group, stacks=(Stack(name=service.stack, services=(spec,)),)), service.name)
@@ -363,8 +364,16 @@ def _mounts_host_data(spec: ServiceSpec) -> bool:
     return bool(host_data_paths(with_container(spec, mounts=mounts).task_template))
 
 
+def _validate(spec: ServiceSpec) -> None:
+    """Raises InvalidArgument. A blocker names its service, so a single problem does not repeat the name."""
+    problems = list(dict.fromkeys(service_problems(spec)))
+    if len(problems) == 1 and is_object_name(spec.name):
+        raise InvalidArgument(problems[0].message, remedy=problems[0].remedy)
+    validate_service_spec(spec)
+
+
 def _blocker(name: str, error: SwarmError) -> str:
-    message = " ".join(error.message.removeprefix(f"service {name}: ").split())
+    message = " ".join(error.message.split())
     return f"{name} cannot move: {message}. {error.remedy}".strip()
 
 
