@@ -4,14 +4,13 @@ from collections.abc import Sequence
 
 import click
 
-from pyswarm.cli.client.local.runtime import connect_runtime
 from pyswarm.cli.client.run import run
-from pyswarm.cli.client.tasks.containers import connect_containers
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.images.build_cache import cache_records
 from pyswarm.cli.commands.shared import echo_list, echo_objects, format_option
 from pyswarm.cli.commands.volumes.cluster_lists import show_disk_usage_of_nodes
+from pyswarm.cli.library.disk_usage import read_disk_usage
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.containers.container_rows import container_rows
 from pyswarm.cli.view.disk_usage import (
@@ -19,18 +18,15 @@ from pyswarm.cli.view.disk_usage import (
     IMAGE_USAGE_COLUMNS,
     KIND_COLUMNS,
     VOLUME_COLUMNS,
-    Usage,
-    ended_task_bytes,
     image_usage_rows,
     kind_rows,
     totals_row,
     volume_usage_rows,
 )
 from pyswarm.cli.view.images.build_cache import CACHE_COLUMNS, cache_rows
-from pyswarm.cli.view.images.image_gc import GC_COLUMNS, GcPlan, gc_note, gc_rows
+from pyswarm.cli.view.images.image_gc import GC_COLUMNS, gc_note, gc_rows
 from pyswarm.cli.view.table import render_list
 from pyswarm.common.clock import SYSTEM_CLOCK
-from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.rules.storage.disk_totals import cache_totals
 from pyswarm.proto.errors import InvalidArgument
 
@@ -56,7 +52,7 @@ def disk_usage(settings: Settings, verbose: bool, all_nodes: bool, filters: Sequ
         return
     if filters:
         raise InvalidArgument("--filter applies only to --nodes", remedy="Add --nodes, or leave the filter out.")
-    (usage, gc_plan), cache = run(_usage(settings)), run(cache_records(settings))
+    (usage, gc_plan), cache = run(read_disk_usage(settings)), run(cache_records(settings))
     if not verbose:
         echo_list([*kind_rows(usage), totals_row(cache_totals(cache))], KIND_COLUMNS, format_=format_, quiet=False)
         if gc_plan is not None and not format_:
@@ -78,35 +74,3 @@ def disk_usage(settings: Settings, verbose: bool, all_nodes: bool, filters: Sequ
     click.echo("\n\n".join(f"{name} space usage:\n\n{render_list(rows, columns)}" for _, name, rows, columns in parts))
     if gc_plan is not None:
         click.echo(f"\n{gc_note(gc_plan)}", err=True)
-
-
-async def _usage(settings: Settings) -> tuple[Usage, GcPlan | None]:
-    async with connect_runtime(settings) as runtime, connect_containers(settings) as containers:
-        response = await runtime.disk_usage()
-        usage = Usage(
-            await runtime.matching_images(Filters(), now=SYSTEM_CLOCK.now()),
-            await containers.containers(),
-            await runtime.volumes(),
-            {image.id: list(image.layers) for image in response.images},
-            dict(response.layers),
-            dict(response.containers),
-            dict(response.volumes),
-            [image.id for image in response.images if image.is_held],
-        )
-    if not response.HasField("leaving"):
-        return usage, None
-    gc_plan = response.leaving
-    freed_bytes = {candidate.id: candidate.frees_bytes for candidate in gc_plan.turns}
-    return usage, GcPlan(
-        gc_plan.mark_percent,
-        gc_plan.used_bytes,
-        gc_plan.free_bytes,
-        freed_bytes,
-        gc_plan.stays,
-        gc_plan.used_at,
-        gc_plan.cache_bytes,
-        ended_task_bytes=ended_task_bytes(usage),
-        log_bytes=response.log_bytes,
-        retained_copy_bytes=response.retained_copy_bytes,
-        kept_file_bytes=response.kept_file_bytes,
-    )

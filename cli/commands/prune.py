@@ -15,11 +15,11 @@ from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.confirmation import InScript, confirm, force_or_yes_option
 from pyswarm.cli.commands.images.build_cache import prune_cache
 from pyswarm.cli.commands.shared import echo_deleted, echo_each_failure, parse_filters, prune_filter_option
-from pyswarm.cli.commands.volumes.cluster_lists import select_nodes
-from pyswarm.cli.commands.volumes.remove import remove_volumes, unused_volumes
 from pyswarm.cli.library.containers.pruning import remove_containers
 from pyswarm.cli.library.images.pruning import remove_images
 from pyswarm.cli.library.networks.changes import remove_unused_networks
+from pyswarm.cli.library.volumes.node_storage import select_nodes
+from pyswarm.cli.library.volumes.removal import remove_volumes, unused_volumes
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.images.image_gc import pruned_summary
 from pyswarm.common.clock import SYSTEM_CLOCK

@@ -11,12 +11,13 @@ from pyswarm.cli.client.run import query_with
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.compose.options import group_options
-from pyswarm.cli.commands.compose.selection import Selection, find_tasks, index_option, select
+from pyswarm.cli.commands.compose.selection import find_tasks, index_option, select
 from pyswarm.cli.commands.containers.cp import copy_options, parse_copy
 from pyswarm.cli.commands.containers.exec import command_argument, exec_config, process_options
 from pyswarm.cli.commands.containers.task_copy import copy_with_task
 from pyswarm.cli.commands.containers.task_streams import execute_in_task
 from pyswarm.cli.library.projects.running.members import check_not_paused
+from pyswarm.cli.library.projects.running.selected import Selection
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.services.project_containers import container_state, current_task, replicas_of
 from pyswarm.common.values.detach_keys import DetachKeys, parse_keys

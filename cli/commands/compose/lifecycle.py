@@ -18,31 +18,24 @@ from pyswarm.cli.commands.compose.options import (
     timeout_option,
 )
 from pyswarm.cli.commands.compose.questions import confirm_discarding
-from pyswarm.cli.commands.compose.selection import (
-    Selection,
-    require_deployed,
-    select,
-    selected_members,
-    services_argument,
-)
-from pyswarm.cli.commands.compose.undeployed import warn_of_undeployed_files
+from pyswarm.cli.commands.compose.selection import select, services_argument
 from pyswarm.cli.commands.confirmation import yes_option
 from pyswarm.cli.commands.following import TerminalProgress, background_wait, run_and_follow
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.flags.waiting import wait_options, wait_timeout_option
-from pyswarm.cli.library.optimistic_update import update_with_retry
-from pyswarm.cli.library.projects.running.members import check_not_paused, members_of
+from pyswarm.cli.library.projects.running.members import check_not_paused
+from pyswarm.cli.library.projects.running.selected import Selection
 from pyswarm.cli.library.projects.selection import in_dependency_order, with_restarted_dependents
 from pyswarm.cli.library.projects.volumes.image_volumes import Origins, replica_volumes
+from pyswarm.cli.library.up.lifecycle import _start_again, read_selection
 from pyswarm.cli.library.up.plan import DeployedStack, read_stack
 from pyswarm.cli.library.up.stopping import has_ended, stop_services
+from pyswarm.cli.library.up.undeployed import warn_of_undeployed_files
 from pyswarm.cli.library.up.written_files import continuing_service_ids, describe_writes
 from pyswarm.cli.library.waits.services import follow
 from pyswarm.cli.progress.reporter import Reporter
 from pyswarm.cli.settings import Settings
-from pyswarm.common.specs.quotas import default_warnings
 from pyswarm.common.specs.start_dependencies import with_dependencies
-from pyswarm.proto.model.objects import Service
 
 _stop_options = all_of(timeout_option, yes_option, discard_writes_option)
 
@@ -53,7 +46,7 @@ _stop_options = all_of(timeout_option, yes_option, discard_writes_option)
 @pass_settings
 def stop(settings: Settings, timeout: int | None, yes: bool, discard_writes: bool, services: Sequence[str]) -> None:
     selection = select(group_options(), services)
-    stack, names = run_with(connect(settings), lambda client: _read(client, selection))
+    stack, names = run_with(connect(settings), lambda client: read_selection(client, selection))
     # What has ended by itself stays as it is, so that `start` does not repeat a completed step.
     names = {name for name in names if not (stack.states[name].has_completed or stack.states[name].has_given_up)}
     _check_may_stop(settings, stack, names, timeout=timeout, discard_writes=discard_writes or yes, keeps_files=True)
@@ -74,7 +67,7 @@ def start(settings: Settings, detach: bool, services: Sequence[str]) -> None:
     selection = select(group_options(), services)
 
     async def start_services(client: ControlClient) -> None:
-        stack, named = await _read(client, selection, verb="start")
+        stack, named = await read_selection(client, selection, verb="start")
         names = with_dependencies(list(stack.specs.values()), named) & stack.specs.keys()
         check_not_paused(stack.tasks, names)
         started = []
@@ -107,7 +100,7 @@ def restart(
     selection = select(group_options(), services)
     dependents = with_restarted_dependents(selection.project, services) if selection.project and not no_deps else []
     stack, names = run_with(
-        connect(settings), lambda client: _read(client, selection, verb="restart", optional_keys=dependents)
+        connect(settings), lambda client: read_selection(client, selection, verb="restart", optional_keys=dependents)
     )
     if not services:
         jobs = {service.spec.name for service in stack.services if service.spec.mode.is_job and not service.is_stopped}
@@ -147,7 +140,7 @@ def remove(
     settings: Settings, force: bool, stops: bool, yes: bool, discard_writes: bool, services: Sequence[str]
 ) -> None:
     selection = select(group_options(), services)
-    stack, names = run_with(connect(settings), lambda client: _read(client, selection))
+    stack, names = run_with(connect(settings), lambda client: read_selection(client, selection))
     names = {name for name in names if stops or has_ended(stack, name)}
     if not names:
         echo_stderr("No stopped containers")
@@ -176,26 +169,6 @@ def remove(
     run_with(connect(settings), remove_services)
 
 
-async def _read(
-    client: ControlClient, selection: Selection, *, verb: str = "", optional_keys: Sequence[str] = ()
-) -> tuple[DeployedStack, set[str]]:
-    """Return the stack and the selected services. With a `verb`, raise FailedPrecondition if one is not deployed."""
-    stack = await read_stack(client, selection.stack)
-    members = selected_members(replace(selection, keys=(*selection.keys, *optional_keys)), stack.rows)
-    keys, names = {member.key for member in members}, {member.row.spec.name for member in members}
-    if verb == "restart" and stack.rows and not (members or selection.keys):
-        others = ", ".join(member.key for member in members_of(selection.stack, stack.rows))
-        echo_warnings([f"nothing was restarted: no active profile has {others}\nName the services, or add --profile."])
-    elif verb:
-        require_deployed(selection, members, verb=verb)
-    echo_warnings(
-        f"{member.key} is affected too, because services that share a network run in one task"
-        for member in members_of(selection.stack, stack.rows)
-        if member.row.spec.name in names and member.key not in keys
-    )
-    return stack, names
-
-
 def _check_may_stop(
     settings: Settings,
     stack: DeployedStack,
@@ -214,23 +187,6 @@ def _check_may_stop(
         echo_warnings(writes.warnings)
         if writes.losses:
             confirm_discarding(writes.losses)
-
-
-async def _start_again(client: ControlClient, service: Service) -> None:
-    """A restart is no deployment: the stack's record stays, and the next `up` finds nothing to change."""
-    name = service.spec.name
-    if service.is_stopped:
-        await client.set_stopped(service, is_stopped=False)
-        click.echo(f"Starting service {name}")
-        return
-
-    written = await update_with_retry(lambda: client.service(service.id), client.restart_service)
-    echo_warnings(default_warnings(stored=service.spec, requested=service.spec, written=written.spec))
-    if written.spec.schedule is None:
-        click.echo(f"Restarting service {name}")
-    else:
-        run = written.job_status.iteration
-        click.echo(f"Started run {run} of job {name}. It continues in the background: see `pyswarm why {name}`.")
 
 
 async def _wait(client: ControlClient, selection: Selection, before: DeployedStack, names: Sequence[str]) -> None:

@@ -13,8 +13,9 @@ from pyswarm.cli.client.run import run_with
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.compose.options import group_options
-from pyswarm.cli.commands.compose.selection import Selection, find_tasks, main_members, select, services_argument
+from pyswarm.cli.commands.compose.selection import find_tasks, main_members, select, services_argument
 from pyswarm.cli.commands.shared import echo_stderr
+from pyswarm.cli.library.projects.running.selected import Selection
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.logs import task_name
 from pyswarm.cli.view.services.project_containers import container_state

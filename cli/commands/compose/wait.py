@@ -14,9 +14,10 @@ from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.compose.down import down
 from pyswarm.cli.commands.compose.options import group_options
-from pyswarm.cli.commands.compose.selection import Selection, find_tasks, main_members, require_deployed, select
+from pyswarm.cli.commands.compose.selection import find_tasks, main_members, select
 from pyswarm.cli.library.projects.running.exits import ContainerExit, exits_of, has_pending_exit, superseded_ids
 from pyswarm.cli.library.projects.running.members import Member
+from pyswarm.cli.library.projects.running.selected import Selection, require_deployed
 from pyswarm.cli.settings import Settings
 from pyswarm.common.concurrency.retry import retry_while_unavailable
 from pyswarm.common.printable import escape_line

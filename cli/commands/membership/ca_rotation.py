@@ -4,7 +4,6 @@ import sys
 from collections.abc import Awaitable, Callable, Sequence
 
 import click
-from msgspec.structs import replace
 
 from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, connect
 from pyswarm.cli.client.security.root_rotation import RootRotationClient
@@ -14,7 +13,6 @@ from pyswarm.cli.progress.root_rotation import RotationReporter, follow_rotation
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.cli.view.cluster.root_rotation import REPLACE_TOKENS, remaining_steps
-from pyswarm.common.clients.root_rotation import rotate_request
 from pyswarm.common.concurrency.retry import retry_while_unavailable
 from pyswarm.common.pki.join_token import root_digest
 from pyswarm.common.printable import escape_line
@@ -60,29 +58,6 @@ def read_new_ca(certificate_file: str | None, key_file: str | None, external_cas
             raise InvalidArgument(f"{flag} needs --ca-cert", remedy="Give the certificate of the new root CA too.")
         return RootCA()
     return read_ca(certificate_file, key_file, external_cas)
-
-
-async def rotate(
-    settings: Settings, new_ca: RootCA, *, cert_expiry_seconds: float | None, force: bool
-) -> RootRotationStatus:
-    async with connect(settings) as control:
-        spec, version = None, 0
-        if cert_expiry_seconds is not None:
-            cluster = await control.cluster(with_tokens=False)
-            spec, version = replace(cluster.spec, node_cert_expiry_seconds=cert_expiry_seconds), cluster.version
-        request = rotate_request(
-            certificate_pem=new_ca.certificate_pem,
-            key_pem=new_ca.key_pem,
-            external_cas=new_ca.external_cas,
-            spec=spec,
-            version=version,
-            force=force,
-        )
-        status = await RootRotationClient(control).rotate(request)
-    if not status.phase:
-        signer = "the external CA" if new_ca.external_cas else "its key"
-        click.echo(f"This is already the cluster's root, so nothing is rotated. The managers now sign with {signer}.")
-    return status
 
 
 async def abort(settings: Settings, *, force: bool) -> RootRotationStatus:

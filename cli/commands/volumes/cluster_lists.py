@@ -5,15 +5,17 @@ Nodes that use Docker Engine never answer, so they are skipped with a warning un
 """
 
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import Final
 
-from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.run import run
-from pyswarm.cli.client.storage.backup_overview import read_backup_overview
-from pyswarm.cli.client.storage.node_storage import query_nodes
 from pyswarm.cli.client.storage.volumes import VolumesClient
 from pyswarm.cli.commands.shared import echo_each_failure, echo_list, echo_warnings, parse_filters
 from pyswarm.cli.commands.volumes.operations import call
+from pyswarm.cli.library.volumes.node_storage import (
+    NodeResults,
+    managed_volumes,
+    query_storage,
+)
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.node_storage import (
     NODE_TOTALS_COLUMNS,
@@ -35,23 +37,13 @@ from pyswarm.cli.view.volumes.cluster_volumes import (
 from pyswarm.cli.view.volumes.managed_volumes import VolumeReport
 from pyswarm.cli.view.volumes.retained_copies import copy_totals, old_copy_warnings
 from pyswarm.common.clock import SYSTEM_CLOCK
-from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.volume_json import FILTERS
 from pyswarm.common.rules.node_names import node_name
-from pyswarm.common.values.human import natural_key
 from pyswarm.proto.errors import SwarmError, Unavailable
 from pyswarm.proto.model.objects import Node
-from pyswarm.proto.v1 import node_storage_pb2 as pb
 from pyswarm.proto.v1.volumes_pb2 import PoolStatus
 
 _MAX_CAUSES: Final = 10
-
-
-class NodeResults(NamedTuple):
-    """Both lists are sorted by node name."""
-
-    reports: list[tuple[Node, pb.NodeStorageReport]]
-    failures: list[tuple[Node, SwarmError]]
 
 
 def list_volumes_of_nodes(settings: Settings, filter_texts: Sequence[str], *, format_: str, quiet: bool) -> None:
@@ -62,7 +54,7 @@ def list_volumes_of_nodes(settings: Settings, filter_texts: Sequence[str], *, fo
     only_names = quiet and format_ in ("", "table")
     results = run(query_storage(settings, filters, volume_sizes=not only_names))
     rows = node_volume_rows(results.reports, filters)
-    reports, node_names = run(_managed_volumes(settings))
+    reports, node_names = run(managed_volumes(settings))
     if filters.values("node"):
         selected = {node.id for node, _ in (*results.reports, *results.failures)}
         reports = [report for report in reports if report.volume.node_id in selected]
@@ -79,40 +71,10 @@ def show_disk_usage_of_nodes(settings: Settings, filter_texts: Sequence[str], *,
     filters = parse_filters(filter_texts, ("node", "type"), choices={"type": TYPES})
     render_list([], NODE_TOTALS_COLUMNS, format_=format_)
     results = run(query_storage(settings, filters, totals=True))
-    reports, _ = run(_managed_volumes(settings))
+    reports, _ = run(managed_volumes(settings))
     rows = node_totals_rows(results.reports, filters, copy_totals(reports))
     echo_list(rows, NODE_TOTALS_COLUMNS, format_=format_, quiet=False)
     fail_if_incomplete(results)
-
-
-async def query_storage(settings: Settings, filters: Filters, **wanted: bool) -> NodeResults:
-    """Ask the nodes of the filter `node`, or else all. `wanted` are the options of `query_nodes`."""
-    async with connect(settings) as client:
-        nodes = await select_nodes(client, filters)
-        reports, failures = await query_nodes(client.channel, list(nodes), **wanted)
-    return NodeResults(
-        [(node, reports[id]) for id, node in nodes.items() if id in reports],
-        [(node, failures[id]) for id, node in nodes.items() if id in failures],
-    )
-
-
-async def select_nodes(client: ControlClient, filters: Filters) -> dict[str, Node]:
-    """Return the nodes of the filter `node`, or else all that have pyswarm's runtime, by id and sorted by name."""
-    selected = [await client.node(name) for name in filters.values("node")] or _native_nodes(await client.nodes())
-    return {node.id: node for node in sorted(selected, key=lambda node: natural_key(node_name(node)))}
-
-
-async def _managed_volumes(settings: Settings) -> tuple[Sequence[VolumeReport], dict[str, str]]:
-    """Return the managers' records, and the names of all nodes if there are any records."""
-    async with connect(settings) as client:
-        reports = (await read_backup_overview(client, with_targets=False)).volumes
-        return reports, {node.id: node_name(node) for node in (await client.nodes() if reports else ())}
-
-
-def _native_nodes(nodes: Sequence[Node]) -> list[Node]:
-    if skipped := sorted((node_name(node) for node in nodes if node.description.runtime), key=natural_key):
-        echo_warnings([f"nodes that use Docker Engine are not listed: {', '.join(skipped)}. Use `docker` on them."])
-    return [node for node in nodes if not node.description.runtime]
 
 
 def fail_if_incomplete(results: NodeResults) -> None:

@@ -22,8 +22,9 @@ from pyswarm.cli.commands.shared import (
     quiet_option,
     run_for_names,
 )
-from pyswarm.cli.commands.volumes.cluster_lists import NodeResults, fail_if_incomplete, query_storage
+from pyswarm.cli.commands.volumes.cluster_lists import fail_if_incomplete
 from pyswarm.cli.library.containers.unpack import unpack_untrusted
+from pyswarm.cli.library.volumes.node_storage import NodeResults, query_storage
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.node_storage import KEPT_COLUMNS, kept_row
 from pyswarm.common.clock import SYSTEM_CLOCK

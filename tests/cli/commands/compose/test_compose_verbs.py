@@ -10,10 +10,11 @@ from lib.fakes.control import FakeControl
 from lib.specs.builders import a_revision, a_service, a_task
 from msgspec.structs import replace
 
-from pyswarm.cli.commands.compose.selection import select, selected_members
+from pyswarm.cli.commands.compose.selection import select
 from pyswarm.cli.library.projects.loading import ProjectOptions, load_project
 from pyswarm.cli.library.projects.mounts import DeployedMounts
 from pyswarm.cli.library.projects.pipeline import translate_project
+from pyswarm.cli.library.projects.running.selected import selected_members
 from pyswarm.cli.library.projects.running.watching import changed_paths, read_stamps, undelivered_files, watched_paths
 from pyswarm.cli.library.projects.selection import (
     in_dependency_order,
