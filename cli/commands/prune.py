@@ -19,7 +19,7 @@ from pyswarm.cli.library.containers.pruning import remove_containers
 from pyswarm.cli.library.images.pruning import remove_images
 from pyswarm.cli.library.networks.changes import remove_unused_networks
 from pyswarm.cli.library.volumes.node_storage import select_nodes
-from pyswarm.cli.library.volumes.removal import remove_volumes, unused_volumes
+from pyswarm.cli.library.volumes.removal import find_unused_volumes, remove_volumes
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.images.image_gc import pruned_summary
 from pyswarm.common.clock import SYSTEM_CLOCK
@@ -89,8 +89,9 @@ def prune_system(
     except SwarmError as error:
         # The manager may be down because the disk is full, so remove images anyway.
         failures.append(error)
-    if volumes and (unused := unused_volumes(settings, criteria)):
-        freed_by_volumes, volume_failures = remove_volumes(settings, unused)
+    if volumes and (unused := run(find_unused_volumes(settings, criteria))):
+        click.echo("Deleted Volumes:")
+        _, freed_by_volumes, volume_failures = run(remove_volumes(settings, unused, click.echo))
         freed, failures = freed + freed_by_volumes, failures + volume_failures
     removed, freed_by_images, image_failures = run(remove_images(settings, criteria, everything=everything))
     echo_deleted("Images", removed)

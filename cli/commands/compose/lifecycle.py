@@ -2,6 +2,7 @@
 
 import sys
 from collections.abc import Collection, Sequence
+from functools import partial
 
 import click
 from msgspec.structs import replace
@@ -23,19 +24,20 @@ from pyswarm.cli.commands.confirmation import yes_option
 from pyswarm.cli.commands.following import TerminalProgress, background_wait, run_and_follow
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.flags.waiting import wait_options, wait_timeout_option
-from pyswarm.cli.library.projects.running.members import check_not_paused
 from pyswarm.cli.library.projects.running.selected import Selection
-from pyswarm.cli.library.projects.selection import in_dependency_order, with_restarted_dependents
-from pyswarm.cli.library.projects.volumes.image_volumes import Origins, replica_volumes
-from pyswarm.cli.library.up.lifecycle import _start_again, read_selection
-from pyswarm.cli.library.up.plan import DeployedStack, read_stack
+from pyswarm.cli.library.projects.selection import with_restarted_dependents
+from pyswarm.cli.library.up.lifecycle import (
+    read_selection,
+    remove_services,
+    restart_services,
+    start_services,
+)
+from pyswarm.cli.library.up.plan import DeployedStack
 from pyswarm.cli.library.up.stopping import has_ended, stop_services
-from pyswarm.cli.library.up.undeployed import warn_of_undeployed_files
 from pyswarm.cli.library.up.written_files import continuing_service_ids, describe_writes
 from pyswarm.cli.library.waits.services import follow
 from pyswarm.cli.progress.reporter import Reporter
 from pyswarm.cli.settings import Settings
-from pyswarm.common.specs.start_dependencies import with_dependencies
 
 _stop_options = all_of(timeout_option, yes_option, discard_writes_option)
 
@@ -66,23 +68,11 @@ def stop(settings: Settings, timeout: int | None, yes: bool, discard_writes: boo
 def start(settings: Settings, detach: bool, services: Sequence[str]) -> None:
     selection = select(group_options(), services)
 
-    async def start_services(client: ControlClient) -> None:
-        stack, named = await read_selection(client, selection, verb="start")
-        names = with_dependencies(list(stack.specs.values()), named) & stack.specs.keys()
-        check_not_paused(stack.tasks, names)
-        started = []
-        for service in (service for group in in_dependency_order(stack.services, names) for service in group):
-            name, state = service.spec.name, stack.states[service.spec.name]
-            if service.is_stopped or state.has_given_up or (state.has_completed and services and name in named):
-                await _start_again(client, service)
-            elif state.is_settled:
-                continue
-            started.append(name)
-        await warn_of_undeployed_files(settings, client, selection.project, started)
-        if not detach:
-            await _wait(client, selection, stack, started)
+    async def start_selected(client: ControlClient) -> None:
+        wait = None if detach else partial(_wait, client, selection)
+        await start_services(settings, client, selection, report=click.echo, wait=wait)
 
-    run_and_follow(with_client(connect(settings), start_services), status_command="pyswarm compose ps -a")
+    run_and_follow(with_client(connect(settings), start_selected), status_command="pyswarm compose ps -a")
 
 
 @click.command(
@@ -107,21 +97,12 @@ def restart(
         names = {name for name in names - jobs if not stack.states[name].has_completed}
     _check_may_stop(settings, stack, names, timeout=timeout, discard_writes=discard_writes or yes, keeps_files=True)
 
-    async def restart_services(client: ControlClient) -> None:
-        await warn_of_undeployed_files(settings, client, selection.project, names)
-        for group in in_dependency_order(stack.services, names):
-            before = await read_stack(client, selection.stack)
-            for service in group:
-                await _start_again(client, service)
-            awaited = [service.spec.name for service in group if service.is_stopped or not service.spec.schedule]
-            await _wait(client, selection, before, awaited)
-        # Others may have exited when they lost their connections.
-        after = await read_stack(client, selection.stack)
-        working = [name for name, state in stack.states.items() if state.is_settled and name in after.states]
-        await _wait(client, selection, after, [name for name in working if not after.states[name].is_settled])
+    async def restart_selected(client: ControlClient) -> None:
+        wait = partial(_wait, client, selection)
+        await restart_services(settings, client, selection, stack, names, report=click.echo, wait=wait)
 
     run_and_follow(
-        with_client(connect(settings), restart_services),
+        with_client(connect(settings), restart_selected),
         status_command="pyswarm compose ps -a",
         advice="Services that are not listed above are not restarted.",
     )
@@ -153,20 +134,10 @@ def remove(
         return
     _check_may_stop(settings, stack, names, timeout=None, discard_writes=discard_writes or yes, keeps_files=False)
 
-    async def remove_services(client: ControlClient) -> None:
-        current = await read_stack(client, selection.stack)  # a service may have been started during the question
-        removed = [name for name in names & current.states.keys() if stops or has_ended(current, name)]
-        await stop_services(
-            client, current.services, [name for name in removed if not has_ended(current, name)], TerminalProgress()
-        )
-        for service in (service for service in current.services if service.spec.name in removed):
-            await client.remove_service(service.id)
-            click.echo(f"Removing service {service.spec.name}")
-            if replica_volumes(service.spec, Origins()):
-                problem = f"unlike under Docker Compose, {service.spec.name} gets its anonymous volumes back with `up`"
-                echo_warnings([f"{problem}\nFor empty ones, run `pyswarm compose up -V SERVICE`."])
+    async def remove_selected(client: ControlClient) -> None:
+        await remove_services(client, selection.stack, names, TerminalProgress(), stops=stops, report=click.echo)
 
-    run_with(connect(settings), remove_services)
+    run_with(connect(settings), remove_selected)
 
 
 def _check_may_stop(

@@ -9,6 +9,7 @@ from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, connect
 from pyswarm.cli.client.security.root_rotation import RootRotationClient
 from pyswarm.cli.commands.following import background_wait, run_and_follow
 from pyswarm.cli.flags.ca_files import read_ca
+from pyswarm.cli.library.membership.root_rotation import start_rotation
 from pyswarm.cli.progress.root_rotation import RotationReporter, follow_rotation
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
@@ -58,6 +59,16 @@ def read_new_ca(certificate_file: str | None, key_file: str | None, external_cas
             raise InvalidArgument(f"{flag} needs --ca-cert", remedy="Give the certificate of the new root CA too.")
         return RootCA()
     return read_ca(certificate_file, key_file, external_cas)
+
+
+async def rotate(
+    settings: Settings, new_ca: RootCA, *, cert_expiry_seconds: float | None, force: bool
+) -> RootRotationStatus:
+    status = await start_rotation(settings, new_ca, cert_expiry_seconds=cert_expiry_seconds, force=force)
+    if not status.phase:
+        signer = "the external CA" if new_ca.external_cas else "its key"
+        click.echo(f"This is already the cluster's root, so nothing is rotated. The managers now sign with {signer}.")
+    return status
 
 
 async def abort(settings: Settings, *, force: bool) -> RootRotationStatus:

@@ -19,7 +19,11 @@ from pyswarm.cli.commands.shared import (
     parse_filters,
 )
 from pyswarm.cli.commands.volumes.volume import cluster_option
-from pyswarm.cli.library.volumes.removal import lost_volume_warnings, remove_volumes, unused_volumes
+from pyswarm.cli.library.volumes.removal import (
+    find_unused_volumes,
+    lost_volume_warnings,
+    remove_volumes,
+)
 from pyswarm.cli.settings import Settings
 from pyswarm.common.docker_api.prune import VOLUME_FILTERS
 from pyswarm.common.printable import escape_message
@@ -66,14 +70,14 @@ def remove(settings: Settings, cluster: bool, node: str, force: bool, yes: bool,
 def prune(settings: Settings, with_named: bool, yes: bool, filters: Sequence[str]) -> None:
     criteria = parse_filters(filters, VOLUME_FILTERS)
     criteria = criteria.with_value("all", "true") if with_named else criteria
-    unused = unused_volumes(settings, criteria)
+    unused = run(find_unused_volumes(settings, criteria))
     if not unused:
         hint = "" if criteria.flag("all") else ": named volumes are removed only with -a"
         click.echo(f"Nothing to remove{hint}.")
         return
     confirm(f"This will permanently remove: {', '.join(unused)}.", yes=yes, in_script=InScript.READ_ANSWER)
-    _, failures = remove_volumes(settings, unused)
-    echo_each_failure(failures)
+    click.echo("Deleted Volumes:")
+    echo_each_failure(run(remove_volumes(settings, unused, click.echo)).failures)
 
 
 def _remove_one(settings: Settings, name: str, *, only_cluster: bool, force: bool, yes: bool) -> None:

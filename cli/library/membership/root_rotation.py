@@ -1,6 +1,5 @@
 """Start the rotation of the cluster's root CA."""
 
-import click
 from msgspec.structs import replace
 
 from pyswarm.cli.client.control import connect
@@ -14,6 +13,7 @@ from pyswarm.proto.v1.root_rotation_pb2 import RootRotationStatus
 async def start_rotation(
     settings: Settings, new_ca: RootCA, *, cert_expiry_seconds: float | None, force: bool
 ) -> RootRotationStatus:
+    """The status has no phase if `new_ca` is already the root."""
     async with connect(settings) as control:
         spec, version = None, 0
         if cert_expiry_seconds is not None:
@@ -27,8 +27,4 @@ async def start_rotation(
             version=version,
             force=force,
         )
-        status = await RootRotationClient(control).rotate(request)
-    if not status.phase:
-        signer = "the external CA" if new_ca.external_cas else "its key"
-        click.echo(f"This is already the cluster's root, so nothing is rotated. The managers now sign with {signer}.")
-    return status
+        return await RootRotationClient(control).rotate(request)

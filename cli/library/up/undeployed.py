@@ -4,8 +4,8 @@ import shlex
 from collections.abc import Collection
 from typing import Final
 
+from pyswarm.cli import notices
 from pyswarm.cli.client.control import ControlClient
-from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.compose.conventions.model import Project
 from pyswarm.cli.compose.conventions.shared_namespaces import running_services
 from pyswarm.cli.library.up.plan import UpOptions
@@ -31,11 +31,11 @@ async def warn_of_undeployed_files(
         summary = (await plan_project(settings, client, project, options)).summary
     except (SwarmError, OSError) as error:  # a restart must also work while the project's files are broken
         cause = error.message if isinstance(error, SwarmError) else error
-        echo_warnings(
+        notices.warn_each(
             [f"failed to compare your files with the deployed ones: {cause}\nEdits need `pyswarm compose up`."]
         )
         return
     if edited := [owners[service.name] for service in summary.services if _FILE_REASONS.intersection(service.reasons)]:
         problem = f"your edits to the mounted files, secrets or configs of {', '.join(edited)} are not deployed"
         command = f"`pyswarm compose up {shlex.join(edited)}`, with the project's usual options"
-        echo_warnings([f"{problem}\nUnlike under Docker Compose, they need {command}."])
+        notices.warn(f"{problem}\nUnlike under Docker Compose, they need {command}.")

@@ -3,10 +3,10 @@
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from pyswarm.cli import notices
 from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.storage.backup_overview import read_backup_overview
 from pyswarm.cli.client.storage.node_storage import query_nodes
-from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.volumes.managed_volumes import VolumeReport
 from pyswarm.common.docker_api.filters import Filters
@@ -50,5 +50,5 @@ async def managed_volumes(settings: Settings) -> tuple[Sequence[VolumeReport], d
 
 def _native_nodes(nodes: Sequence[Node]) -> list[Node]:
     if skipped := sorted((node_name(node) for node in nodes if node.description.runtime), key=natural_key):
-        echo_warnings([f"nodes that use Docker Engine are not listed: {', '.join(skipped)}. Use `docker` on them."])
+        notices.warn(f"nodes that use Docker Engine are not listed: {', '.join(skipped)}. Use `docker` on them.")
     return [node for node in nodes if not node.description.runtime]

@@ -1,18 +1,16 @@
 """Prune this node's volumes, and tell which service a removed volume leaves without its data."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
-import click
-
+from pyswarm.cli import notices
 from pyswarm.cli.client.local.local_only import require_local_node
 from pyswarm.cli.client.local.node_files import node_file_reader
 from pyswarm.cli.client.local.runtime import connect_runtime, report_event
-from pyswarm.cli.client.run import run
-from pyswarm.cli.commands.shared import collect_failures
+from pyswarm.cli.library.pruning import Pruned
 from pyswarm.cli.settings import Settings
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.filters import Filters
-from pyswarm.common.docker_api.prune import VolumeSelection, prune_event, select_volumes
+from pyswarm.common.docker_api.prune import prune_event, select_volumes
 from pyswarm.common.node.kept_volumes import read_kept_volumes_for_pruning
 from pyswarm.common.node.required_volumes import RequiredVolumes
 from pyswarm.proto.errors import SwarmError
@@ -34,38 +32,33 @@ def lost_volume_warnings(settings: Settings, name: str) -> list[str]:
     ]
 
 
-def unused_volumes(settings: Settings, filters: Filters) -> list[str]:
-    """Return the names of the volumes to prune, and print why other unused volumes are kept."""
+async def find_unused_volumes(settings: Settings, filters: Filters) -> list[str]:
+    """Return the names of the volumes to prune, and note why other unused volumes are kept."""
     require_local_node(settings)
     service_data = read_kept_volumes_for_pruning(settings.paths, node_file_reader(settings.paths))
+    async with connect_runtime(settings) as runtime:
+        volumes = await runtime.volume_details()
 
-    async def select() -> VolumeSelection:
-        async with connect_runtime(settings) as runtime:
-            volumes = await runtime.volume_details()
-        return select_volumes(volumes, filters, service_data=service_data, now=SYSTEM_CLOCK.now())
-
-    selection = run(select())
+    selection = select_volumes(volumes, filters, service_data=service_data, now=SYSTEM_CLOCK.now())
     for name, reason in selection.spared.items():
-        click.echo(f"{name} is kept: {reason}.", err=True)
+        notices.note(f"{name} is kept: {reason}.")
     return selection.removed
 
 
-def remove_volumes(settings: Settings, names: Sequence[str]) -> tuple[int, list[SwarmError]]:
-    """Remove the volumes and print their names; return the bytes reclaimed and the failures."""
-
-    async def remove_all() -> tuple[int, list[SwarmError]]:
-        async with connect_runtime(settings) as runtime:
-            sizes, removed = (await runtime.disk_usage()).volumes, []
-
-            async def remove_one(name: str) -> None:
+async def remove_volumes(settings: Settings, names: Sequence[str], on_removed: Callable[[str], None]) -> Pruned:
+    removed: list[str] = []
+    failures: list[SwarmError] = []
+    async with connect_runtime(settings) as runtime:
+        sizes = (await runtime.disk_usage()).volumes
+        for name in names:
+            try:
                 await runtime.remove_volume(name)
+            except SwarmError as error:
+                failures.append(error)
+            else:
                 removed.append(name)
-                click.echo(name)
+                on_removed(name)
 
-            failures = await collect_failures(names, remove_one)
-        freed = sum(sizes.get(name, 0) for name in removed)
-        await report_event(settings, prune_event("volume", freed))
-        return freed, failures
-
-    click.echo("Deleted Volumes:")
-    return run(remove_all())
+    freed = sum(sizes.get(name, 0) for name in removed)
+    await report_event(settings, prune_event("volume", freed))
+    return Pruned(removed, freed, failures)

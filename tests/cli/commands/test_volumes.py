@@ -323,7 +323,7 @@ def test_a_forced_rm_warns_of_what_it_could_not_reach_or_has_lost(
 ) -> None:
     warnings: list[str] = []
     monkeypatch.setattr(VolumeLookup, "remove", AsyncMock(side_effect=NotFound("missing")))
-    monkeypatch.setattr(remove, "_lost_volume_warnings", lambda *_: ["lost"])
+    monkeypatch.setattr(remove, "lost_volume_warnings", lambda *_: ["lost"])
     monkeypatch.setattr(remove, "echo_warnings", warnings.extend)
     remove._remove_one(Mock(is_remote=is_remote), "data", only_cluster=only_cluster, force=True, yes=True)
     assert "".join(warnings) == warning

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from pyswarm.cli.commands import confirmation
 from pyswarm.cli.commands.compose import lifecycle
 from pyswarm.cli.commands.compose.one_off import TerminalRun
+from pyswarm.cli.library.up import lifecycle as operations
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.objects import STACK_LABEL
 
@@ -43,8 +44,9 @@ def shop(control: FakeControl, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) 
     shop = Shop()
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(confirmation, "has_terminal", lambda: True)
-    monkeypatch.setattr(lifecycle, "has_ended", lambda _, name: name in shop.ended)
-    monkeypatch.setattr(lifecycle, "stop_services", shop.stop_services)
+    for module in (lifecycle, operations):
+        monkeypatch.setattr(module, "has_ended", lambda _, name: name in shop.ended)
+        monkeypatch.setattr(module, "stop_services", shop.stop_services)
     monkeypatch.setattr(lifecycle, "describe_writes", shop.describe_writes)
     return shop
 
