@@ -94,6 +94,7 @@ class ReasonCode(StrEnum):
     # What replaced a copy of a volume
     MOVED = "moved", "moved to node {node}"
     RESTORED = "restored", "restored on node {node}"
+    REPLACED_IN_PLACE = "replaced-in-place", "replaced by a restore"
     FAILED_OVER = "failed-over", "failed over to node {node}"
 
     def __new__(cls, code: str, sentence: str = "") -> Self:

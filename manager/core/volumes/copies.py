@@ -19,9 +19,6 @@ from pyswarm.proto.model.volumes import (
     VolumeSnapshot,
 )
 
-REPLACED_IN_PLACE: Final = "replaced by a restore"
-"""The reason of the copy that a restore of a `local` volume leaves on its node."""
-
 _REPLACED_BY: Final = {
     OperationKind.MOVE: ReasonCode.MOVED,
     OperationKind.RESTORE: ReasonCode.RESTORED,
@@ -45,7 +42,7 @@ def is_replaced_data(copy: VolumeCopy) -> bool:
 
 def was_set_aside(copy: VolumeCopy) -> bool:
     """Whether a restore has replaced this data, such as that of a rollback."""
-    return copy.reason == REPLACED_IN_PLACE or known_reason(copy.origin).code == ReasonCode.RESTORED
+    return known_reason(copy.origin).code in (ReasonCode.REPLACED_IN_PLACE, ReasonCode.RESTORED)
 
 
 def revertible_ids(volume: ManagedVolume) -> list[str]:

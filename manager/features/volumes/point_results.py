@@ -48,7 +48,6 @@ def with_expiring_conversion(operation: VolumeOperation, part: OperationVolume, 
         if copy.id == part.old_copy_id:
             copy = replace(copy, reason=f"changed by the failed release {mark.release}")
             is_local = record.cluster is None
-            return with_copies(
-                record, replace(copy, point=mark) if is_local else replace(copy, expires_at=mark.expires_at)
-            )
+            copy = replace(copy, origin=None, point=mark) if is_local else replace(copy, expires_at=mark.expires_at)
+            return with_copies(record, copy)
     return record

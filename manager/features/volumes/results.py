@@ -11,13 +11,7 @@ from msgspec.structs import replace
 from pyswarm.manager.api.explain.events import BACKUPS_MAX
 from pyswarm.manager.core.tasks.names import name_of_node
 from pyswarm.manager.core.volumes.cluster_state import SCHEDULE_REASON, cluster_of, with_cluster
-from pyswarm.manager.core.volumes.copies import (
-    REPLACED_IN_PLACE,
-    new_copy,
-    with_copies,
-    without_copy,
-    write_after_cleanup,
-)
+from pyswarm.manager.core.volumes.copies import new_copy, with_copies, without_copy, write_after_cleanup
 from pyswarm.manager.features.volumes.cluster.jobs import PoolJob
 from pyswarm.manager.features.volumes.cluster.phases import after_activation
 from pyswarm.manager.features.volumes.jobs import (
@@ -42,6 +36,7 @@ from pyswarm.manager.features.volumes.transitions import RETRY_SECONDS_MAX, dest
 from pyswarm.manager.store.changes import Create, Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.codec.messages import from_message
+from pyswarm.proto.model.reasons import ReasonCode, Why
 from pyswarm.proto.model.volumes import (
     Backup,
     BackupPolicy,
@@ -287,7 +282,8 @@ def _after_activation(snapshot: Snapshot, operation: VolumeOperation, results: _
         return plan + location_changes(snapshot, created)
 
     is_in_place = node_id == operation.source_node_id
-    reason = REPLACED_IN_PLACE if is_in_place else f"had the volume's name before a {operation.kind.name.lower()}"
+    displaced = f"had the volume's name before a {operation.kind.name.lower()}"
+    reason: Why = ReasonCode.REPLACED_IN_PLACE.of() if is_in_place else displaced
     records = []
     for volume, record in records_of(snapshot, operation):
         result = results[volume.name]
