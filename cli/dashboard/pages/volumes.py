@@ -58,7 +58,7 @@ _STATES: Final[dict[str, tuple[Tone, str]]] = {
     "limit": ("warn", "Almost full"),
     "space": ("warn", "Pool almost full"),
     "snapshot": ("warn", "No recent snapshot"),
-    "diverged": ("warn", "Diverged copy"),
+    "diverged": ("warn", "Saved data differs"),
 }
 
 

@@ -208,7 +208,7 @@ def backup_details(backup: Backup) -> str:
 def _copy_fields(copy: VolumeCopy, now: float, *, is_node_removed: bool) -> dict[str, str]:
     expiry = f"expires in {human_duration(copy.expires_at - now).lower()}" if copy.expires_at else ""
     origin = f"the data before the volume was {copy.reason}" if known_reason(copy.origin).code else copy.reason
-    diverged = "diverged (may have writes that the volume lacks)" * copy.is_diverged
+    diverged = "may have writes that the volume lacks" * copy.is_diverged
     state = (
         "its node was removed; `volume discard` drops it" if is_node_removed else _COPY_STATES.get(copy.state, expiry)
     )

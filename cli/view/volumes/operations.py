@@ -155,8 +155,8 @@ def describe_entry(entry: HistoryEntry, now: float) -> str:
     if isinstance(entry, VolumeSnapshot):
         return f"snapshot {entry.label or entry.id[:SHORT_ID]} (taken {created})"
     if isinstance(entry, VolumeCopy):
-        kind = "diverged copy" if entry.is_diverged else "copy"
-        return f"{kind} {entry.id[:SHORT_ID]} (saved {created} on {entry.node_name or entry.node_id})"
+        writes = "; may have writes that the volume lacks" * entry.is_diverged
+        return f"copy {entry.id[:SHORT_ID]} (saved {created} on {entry.node_name or entry.node_id}{writes})"
     return f"{'live ' if entry.is_live else ''}backup {entry.id[:SHORT_ID]} (made {created})"
 
 

@@ -11,7 +11,7 @@ from pyswarm.common.rules.storage.disk_totals import Totals
 from pyswarm.common.values.human import ago, size
 
 FORGOTTEN_AFTER_SECONDS: Final = 7 * 86_400
-RETAINED_COPIES: Final = "Retained Copies"
+RETAINED_COPIES: Final = "Saved Copies"
 """The value of the TYPE column in `system df --nodes`."""
 
 KEEP_REMEDY: Final = "The volume's own data is not usable now, so a copy may be the newest data that is left."

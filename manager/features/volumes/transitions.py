@@ -199,7 +199,7 @@ def destination_conflict(snapshot: Snapshot, operation: VolumeOperation) -> tupl
             if any(copy.node_id == node_id and copy.state is CopyState.RETIRING for copy in record.copies):
                 return (
                     f"node {node} has yet to take its earlier copy of volume {volume.name} out of use",
-                    f"Try again when `pyswarm volume history {volume.name}` lists that copy as retained.",
+                    f"Try again when it has saved that copy, which `pyswarm volume history {volume.name}` shows.",
                 )
     return None
 

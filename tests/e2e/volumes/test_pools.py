@@ -99,7 +99,7 @@ def _check_snapshots(cluster: Cluster) -> None:
     assert "Restored" in run(cluster, "volume", "restore", "--yes", "shop_data", kept["scheduled"])
     read = ("service", "exec", "shop_db", "cat", "/data/rows")
     cluster.until(lambda: cluster.pyswarm(*read) == "first\n", "the rows of the scheduled snapshot")
-    assert "Retained Copies" in run(cluster, "system", "df", "--nodes")
+    assert "Saved Copies" in run(cluster, "system", "df", "--nodes")
 
 
 def _check_filling(cluster: Cluster) -> None:

@@ -283,7 +283,7 @@ def _diverged_data(snapshot: Snapshot, volume: ManagedVolume, pools: PoolReports
         if copy.is_diverged and copy.state is not CopyState.DISCARDING and snapshot.node(copy.node_id) is not None:
             yield VolumeProblem(
                 "diverged",
-                f"copy {copy.id} on node {copy.node_name} has diverged: it may have writes that the volume lacks",
+                f"the saved copy {copy.id} on node {copy.node_name} may have writes that the volume lacks",
                 f"Open it with `pyswarm volume restore {name} {copy.id} --as NEW`, "
                 f"or delete it with `pyswarm data rm {copy.id}`.",
             )

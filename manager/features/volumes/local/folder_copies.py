@@ -45,7 +45,7 @@ def new_folder_copy(snapshot: Snapshot, name: str, node_id: str, *, volume_creat
 
 def record_copy(snapshot: Snapshot, name: str, copy: VolumeCopy) -> Plan:
     record = with_copies(record_for(snapshot, name, copy.node_id), copy)
-    return Plan((create_or_update(snapshot, record),), why=f"volume {name} is retained as copy {copy.id}")
+    return Plan((create_or_update(snapshot, record),), why=f"volume {name} is saved as copy {copy.id}")
 
 
 def unconfirmed_copy(snapshot: Snapshot, name: str, node_id: str) -> VolumeCopy | None:

@@ -144,7 +144,7 @@ def _copy_origin(volume: ManagedVolume, copy: VolumeCopy) -> Origin:
         state = "is being deleted" if copy.state is CopyState.DISCARDING else "is still in use there"
         raise FailedPrecondition(
             f"copy {copy.id} on node {copy.node_name} {state}",
-            remedy=f"Restore one that `pyswarm volume history {volume.name}` shows as retained.",
+            remedy=f"Restore another saved copy. `pyswarm volume history {volume.name}` lists them.",
         )
     return Origin(copy.id, node_id=copy.node_id)
 
