@@ -28,6 +28,8 @@ def _argument(option: Option) -> str:
         return "plan()"
     if option.flag == "--wait-timeout":  # no other method has such an argument
         return f"up(timeout={option.value})" if option.value else "the timeout of up()"
+    if option.flag == "--no-wait":
+        return "wait=False"
     if option.flag == "--yes":  # the only question that the managers enforce
         return "overwrite_hand_changes=True"
     if name := _LIST_ARGUMENTS.get(option.flag):

@@ -119,23 +119,24 @@ class Client(StackClient, BackupClient, OnCallClient, ResourceClient):
         if timeout is not None and not timeout > 0:
             raise InvalidArgument(f"the timeout must be positive, not {timeout}", remedy="Omit it for no limit.")
         loaded = load(project, more_files, name=name, services=services, profiles=profiles, env_files=env_files)
-        options = UpOptions(
-            services=services,
-            rehearse=rehearse,
-            data_from=data_from or "",
-            allowed=allow,
-            build=build,
-            pull=pull or "",
-            take_over=take_over,
-            remove_orphans=removes_orphans(loaded, remove_orphans),
-            upload_data=upload_data,
-            accepts_moves=upload_data is False,
-            prefers_local=prefer_local,
-            discard_writes=discard_writes,
-            reverts_hand_changes=overwrite_hand_changes,
-            wait=wait,
-            wait_seconds=timeout or 0.0,
-        )
+        with naming_arguments():
+            options = UpOptions(
+                services=services,
+                rehearse=rehearse,
+                data_from=data_from or "",
+                allowed=allow,
+                build=build,
+                pull=pull or "",
+                take_over=take_over,
+                remove_orphans=removes_orphans(loaded, remove_orphans),
+                upload_data=upload_data,
+                accepts_moves=upload_data is False,
+                prefers_local=prefer_local,
+                discard_writes=discard_writes,
+                reverts_hand_changes=overwrite_hand_changes,
+                wait=wait,
+                wait_seconds=timeout or 0.0,
+            )
         return await up_without_questions(self._settings, loaded, options)
 
     async def plan(

@@ -15,6 +15,7 @@ from pyswarm.cli.api import Client, connect
 from pyswarm.cli.api.arguments import naming_arguments
 from pyswarm.cli.client.networking.routes import RoutesClient
 from pyswarm.cli.client.storage import stack_volumes
+from pyswarm.cli.library.projects import previews
 from pyswarm.cli.library.services.changes import plan_scale
 from pyswarm.cli.library.up.written_files import Writes
 from pyswarm.cli.records import StackResult
@@ -29,10 +30,13 @@ from pyswarm.proto.errors import (
     OutcomeUnknown,
     OutOfSequence,
     Remedy,
+    SwarmError,
     SwarmWarning,
     Unavailable,
 )
+from pyswarm.proto.model.copies import StackCopy
 from pyswarm.proto.model.networks import NetworkSpec
+from pyswarm.proto.model.objects import Network
 from pyswarm.proto.model.releases import Phase
 from pyswarm.proto.model.routes import Route
 from pyswarm.proto.model.spec import SecretSpec, ServiceSpec
@@ -52,6 +56,7 @@ def manager(pyswarm: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[LiveManag
         GetImageVolumes=AsyncMock(return_value=node_storage_pb2.GetImageVolumesResponse(volumes={})),
     )
     monkeypatch.setattr(stack_volumes, "_stub", lambda _client: without_volumes)
+    monkeypatch.setattr(previews, "_current_user", AsyncMock(return_value=None))
     with live_manager(pyswarm.paths.manager_socket) as live:
         live.add(with_overlay(a_node("n1")))
         yield live
@@ -315,6 +320,58 @@ async def test_a_release_is_compared_aborted_and_awaited(client: Client, manager
         await client.wait_for_release("s")
     with pytest.raises(NotFound, match="has no release 9"):
         await client.wait_for_release("s", 9)
+
+
+@pytest.mark.filterwarnings("ignore:service .* could not be checked")
+async def test_a_copy_is_isolated_except_for_what_is_allowed(client: Client, manager: LiveManager) -> None:
+    await client.up(project_of(IMAGE))
+    await client.up(project_of(IMAGE), name="closed", data_from="s")
+    await client.up(project_of(IMAGE), name="open", data_from="s", allow=["outbound"])
+
+    copies = {copy.id: (copy.source, copy.allowed) for copy in manager.snapshot.all(StackCopy)}
+    assert copies == {"closed": ("s", ()), "open": ("s", ("outbound",))}
+    is_internal = {network.spec.name: network.spec.internal for network in manager.snapshot.all(Network)}
+    assert (is_internal["closed_default"], is_internal["open_default"]) == (True, False)
+
+
+@pytest.mark.filterwarnings("ignore:service .* could not be checked")
+async def test_a_rehearsal_returns_its_times_or_raises_and_leaves_the_stack_alone(
+    client: Client, manager: LiveManager
+) -> None:
+    await client.up(project_of(IMAGE))
+    result = await client.up(project_of(IMAGE.replace("web", "new")), rehearse=True)
+    assert (result.status, result.rehearsal is not None) == ("rehearsed", True)
+
+    stuck = IMAGE.replace("web", "stuck")
+    manager.stuck.add(stuck)
+    with pytest.raises(FailedPrecondition, match="the rehearsal failed") as failure:
+        await client.up(project_of(stuck), rehearse=True, timeout=1)
+    assert "Stack s was not changed" in failure.value.remedy
+    assert [row.spec.task_template.container_spec.image for row in await client.services()] == [IMAGE]
+    assert (len((await client.history("s")).releases), manager.snapshot.count("copy")) == (1, 0)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "text"),
+    [
+        ({"data_from": ""}, "must not be empty"),
+        ({"data_from": "missing"}, "missing"),
+        ({"data_from": "s", "allow": ["everything"]}, "everything"),
+        ({"data_from": "s", "name": "s"}, "name"),
+        ({"data_from": "s", "rehearse": True}, "Leave out data_from."),
+        ({"rehearse": True, "wait": False}, "Leave out wait=False."),
+        ({"allow": ["outbound"]}, "Add data_from or rehearse=True."),
+    ],
+)
+async def test_a_wrong_request_for_a_copy_is_refused_in_the_words_of_python(
+    client: Client, arguments: dict[str, Any], text: str
+) -> None:
+    await client.up(project_of(IMAGE), wait=False)
+    with pytest.raises(SwarmError) as refusal:
+        await client.up(project_of(IMAGE), **{"name": "copy", **arguments})
+    message = f"{refusal.value.message} {refusal.value.remedy}"
+    assert (text in message, " --" in message) == (True, False), message
+    assert [row.spec.name for row in await client.services()] == ["s_web"]
 
 
 async def test_a_locked_stack_refuses_deploys_with_the_reason(client: Client) -> None:

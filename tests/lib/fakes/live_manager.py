@@ -29,6 +29,8 @@ from pyswarm.manager.api.networks import NetworksServicer
 from pyswarm.manager.api.path_queries import PathQueries
 from pyswarm.manager.core.leader.leadership import lead
 from pyswarm.manager.core.leader.runner import Loop
+from pyswarm.manager.features.copies.loop import CopyLoop
+from pyswarm.manager.features.copies.servicer import CopiesServicer
 from pyswarm.manager.features.releases.loop import ReleaseLoop
 from pyswarm.manager.features.releases.progress_board import ProgressBoard
 from pyswarm.manager.features.releases.servicer import ReleasesServicer
@@ -41,7 +43,14 @@ from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.model.objects import Node, Task, TaskStatus
 from pyswarm.proto.model.states import NodeState, TaskState
-from pyswarm.proto.v1 import control_pb2_grpc, needs_pb2_grpc, networks_pb2_grpc, releases_pb2_grpc, volumes_pb2_grpc
+from pyswarm.proto.v1 import (
+    control_pb2_grpc,
+    copies_pb2_grpc,
+    needs_pb2_grpc,
+    networks_pb2_grpc,
+    releases_pb2_grpc,
+    volumes_pb2_grpc,
+)
 
 T = TypeVar("T")
 
@@ -126,7 +135,10 @@ class LiveManager:
             query_node=lambda *query: self.query_node(*query),
             **edges,
         )
+        copies = CopiesServicer(store=self.store, writer=self.writer, consensus=self.consensus)
+        copy_loop = CopyLoop(self.store, self.writer, query_node=lambda *query: self.query_node(*query), **edges)
         served: list[AddServicer] = [
+            lambda s: copies_pb2_grpc.add_CopiesServicer_to_server(copies, s),
             lambda s: releases_pb2_grpc.add_ReleasesServicer_to_server(releases, s),
             lambda s: control_pb2_grpc.add_ControlServicer_to_server(control, s),
             lambda s: networks_pb2_grpc.add_NetworksServicer_to_server(networks, s),
@@ -143,7 +155,11 @@ class LiveManager:
             entropy=SYSTEM_ENTROPY,
             consensus=self.consensus,
             failure_log=StrictFailureLog(),
-            extra_loops=[Loop("agents", lambda _: self._agents()), Loop("releases", release_loop.run)],
+            extra_loops=[
+                Loop("agents", lambda _: self._agents()),
+                Loop("releases", release_loop.run),
+                Loop("copies", copy_loop.run),
+            ],
             hooks=FEATURES,
         )
         tasks = [asyncio.create_task(leading)]
