@@ -7,12 +7,14 @@ from lib.worlds.copy_world import REHEARSAL, CopyWorld, copy_of_shop, service, v
 from pyswarm.manager.core.copies.rehearsal import LIFETIME_SECONDS
 from pyswarm.manager.core.operations.stacks import remove_stack
 from pyswarm.manager.features.copies.lifecycle import REPORT_SECONDS
+from pyswarm.manager.features.volumes.transitions import unfinished_operations
+from pyswarm.manager.store.changes import Delete
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition
 from pyswarm.proto.model.copies import StackCopy
 from pyswarm.proto.model.objects import STACK_LABEL, Network
 from pyswarm.proto.model.spec import Dependency, PortConfig, ReplicatedJob, RestartPolicy, SecretReference, SecretSpec
 from pyswarm.proto.model.states import RestartCondition, StartCondition
-from pyswarm.proto.model.volumes import VolumeOperation
+from pyswarm.proto.model.volumes import ManagedVolume, VolumeOperation
 
 SECRETS = [SecretSpec("shop_key", {STACK_LABEL: "shop"}, b"1")]
 
@@ -144,3 +146,71 @@ def test_removing_a_copy_ends_the_copying(world):
     world.lead_for(3)
     assert [each.is_finished for each in world.snapshot.all(VolumeOperation)] == [True]
     assert world.snapshot.find(StackCopy, "pr").state == "failed"
+
+
+def start_rehearsal(world, seconds):
+    """Return the id of the node that has the data."""
+    world.runs_jobs = True
+    (task,) = world.running("shop_db")
+    world.submit("shop", *project(migrate=2, web=2), secrets=SECRETS, copy=REHEARSAL)
+    world.lead_for(seconds)
+    return task.node_id
+
+
+def assert_nothing_is_left(world):
+    assert_is_gone(world)
+    assert unfinished_operations(world.snapshot) == ()
+    assert [each.copies for each in world.snapshot.all(ManagedVolume) if each.copies] == []
+    assert images(world, "shop") == ["db:1", "migrate:1", "web:1"]
+
+
+@pytest.mark.parametrize("seconds", range(6))
+def test_a_new_leader_finishes_a_rehearsal_and_removes_it(world, seconds):
+    start_rehearsal(world, seconds)
+    world.elect()
+    world.finish()
+    assert world.snapshot.stack("shop-rehearsal").history[-1].phase == "succeeded"
+
+    world.elect()
+    world.lead_for(int(REPORT_SECONDS) + 20)
+    assert_nothing_is_left(world)
+
+
+@pytest.mark.parametrize("seconds", range(6))
+def test_a_rehearsal_whose_node_is_lost_leaves_nothing_once_that_is_back(world, seconds):
+    node_id = start_rehearsal(world, seconds)
+    world.kill(node_id)
+    world.lead_for(150)
+    assert world.snapshot.stack("shop-rehearsal") is None
+
+    world.boot(node_id)
+    world.lead_for(30)
+    assert_nothing_is_left(world)
+    assert rehearse(world).phase == "succeeded"
+
+
+@pytest.mark.parametrize("seconds", [1, 5])
+def test_a_rehearsal_whose_node_is_removed_frees_its_name(world, seconds):
+    node_id = start_rehearsal(world, seconds)
+    world.kill(node_id)
+    world.lead_for(150)
+    world.apply([Delete("node", node_id)])
+    world.lead_for(30)
+    assert_is_gone(world)
+
+
+@pytest.mark.parametrize(("down_seconds", "phase"), [(10, "succeeded"), (60, "failed")])
+def test_a_copy_waits_a_while_for_its_node_and_never_starts_without_its_data(world, down_seconds, phase):
+    world.runs_jobs = True
+    (task,) = world.running("shop_db")
+    world.submit("pr", service("pr", "db", volume("pr_data")), copy=copy_of_shop())
+    world.lead_for(2)
+    world.kill(task.node_id)
+    world.lead_for(down_seconds)
+    assert world.snapshot.services_of_stack("pr") == []
+
+    world.boot(task.node_id)
+    world.lead_for(90)
+    status = world.snapshot.stack("pr").history[-1]
+    assert (status.phase, images(world, "pr")) == (phase, ["db:1"] * (phase == "succeeded"))
+    assert phase == "succeeded" or "is down" in status.failure.reason
