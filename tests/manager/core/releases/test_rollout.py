@@ -12,7 +12,7 @@ from pyswarm.manager.core.tasks.deferred_defaults import BACKUPS, METADATA
 from pyswarm.manager.features.releases.alerts import release_alerts
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.errors import FailedPrecondition
-from pyswarm.proto.model.spec import Mount
+from pyswarm.proto.model.spec import Mount, ReplicatedMode, ServiceMode
 from pyswarm.proto.model.states import FailureAction, MountType, TaskState
 
 
@@ -49,6 +49,27 @@ def test_dependents_change_only_after_the_step_has_completed(world):
     assert (world.stack.history[-1].phase, world.stack.history[-1].stage_count) == ("applying", 2)
     assert world.finish().phase == "succeeded"
     assert world.images() == ["db:1", "migrate:2", "web:2"]
+
+
+@pytest.mark.parametrize("action", [FailureAction.ROLLBACK, FailureAction.PAUSE])
+def test_an_undo_keeps_the_replica_that_the_update_has_not_reached_and_ends_after_the_rollback(action):
+    def replicas(version):
+        (web,) = project(web=version)
+        update_config = replace(web.update_config, failure_action=action, monitor_seconds=30.0)
+        return [replace(web, mode=ServiceMode(replicated=ReplicatedMode(2)), update_config=update_config)]
+
+    world = ReleaseWorld()
+    world.broken = {"web:bad"}
+    world.up(replicas(1))
+    before = {task.id for task in world.running("shop_web")}
+
+    assert world.up(replicas("bad")).phase == "undone"
+    after = {task.id for task in world.running("shop_web")}
+    assert (len(after), len(after & before)) == (2, 1)
+    assert not world.service("shop_web").update_status.state.is_in_progress
+
+    world.run_for(120)
+    assert {task.id for task in world.running("shop_web")} == after
 
 
 def test_a_second_release_waits_for_a_running_step(world):
