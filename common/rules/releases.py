@@ -7,6 +7,7 @@ from typing import Final
 from msgspec import Struct
 
 from pyswarm.common.values.human import iso_time
+from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.releases import ChangedService, Phase, ReleaseFailure, ReleaseStatus, RestorePoint, StackLock
 from pyswarm.proto.model.routes import Maintenance
 
@@ -102,6 +103,15 @@ def data_advice(stack: str, status: ReleaseStatus) -> str:
     if status.data_notes or point is None or not (status.stage and point.covered and point.release):
         return " ".join(status.data_notes)
     return f"If it has damaged the data, `pyswarm stack rollback --with-data {stack}` returns to that from before it."
+
+
+def unrestored_advice(service: Service) -> str:
+    """Explain a service that has a `restore_error`."""
+    return (
+        f"{service.spec.name} stays stopped, because a failed version may have changed its data, which could not be "
+        f"restored ({service.restore_error}). Fix that, and run `pyswarm stack rollback --with-data {service.stack}`. "
+        "A deploy would start it on the changed data."
+    )
 
 
 def _names(names: Iterable[str]) -> str:

@@ -48,6 +48,7 @@ SINCE: Final[Mapping[str, int]] = {
     "JobStatus.is_restored": 8,
     "Service.has_previous_ended": 8,
     "Service.renewed_version": 8,
+    "Service.restore_error": 8,
     "Service.found_folders": 8,
     "HostFolder.disk_id": 8,
     "DataLocation.disk_id": 8,

@@ -180,11 +180,13 @@ class Service(Struct, frozen=True, omit_defaults=True, gc=False, tag="service"):
     renewed_version: int = 0
     """The last spec version that only restarted or recreated the tasks of a working one."""
     has_previous_ended: bool = False
-    """Whether all its tasks had ended for good when its last update began, as those of a one-time import do."""
+    """Whether its tasks had ended for good when its last update began: by themselves, or with a `restore_error`."""
     found_folders: tuple[HostFolder, ...] = ()
     """The nodes that had content in its host folders, where others had none, before any task used those."""
     hand_changes: tuple[HandChange, ...] = ()
     """Those since a release last wrote it."""
+    restore_error: str = ""
+    """Why the data that a failed version has changed was not restored. It is stopped until somebody starts it."""
 
     @property
     def stack(self) -> str:

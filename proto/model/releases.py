@@ -261,6 +261,7 @@ class FormerService(Struct, frozen=True, omit_defaults=True, gc=False):
     is_step: bool = False
     spec_version: int = 0
     deferred_defaults: tuple[str, ...] = ()
+    had_restore_error: bool = False
 
 
 class Baseline(Struct, frozen=True, omit_defaults=True, gc=False):

@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from msgspec import Struct
 
 from pyswarm.common.rules.node_names import node_name
+from pyswarm.common.rules.releases import unrestored_advice
 from pyswarm.common.rules.tasks.failure_remedy import failure_remedy
 from pyswarm.common.rules.tasks.health import Assessment
 from pyswarm.common.rules.tasks.renewal import stale_files_remedy, was_only_renewed
@@ -161,8 +162,9 @@ def explain_service(snapshot: Snapshot, service: Service, commits: Commits, now:
     health = assessment.health
     if service.is_stopped:
         start = f"`pyswarm compose -p {service.stack} start` starts the stopped services of its stack."
+        remedy = unrestored_advice(service) if service.restore_error else start
         return Explanation(
-            "service", service.id, service.spec.name, "stopped", (health_fact(health),), remedies=(start,)
+            "service", service.id, service.spec.name, "stopped", (health_fact(health),), remedies=(remedy,)
         )
 
     tasks = snapshot.tasks_of_service(service.id)

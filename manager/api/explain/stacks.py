@@ -6,9 +6,11 @@ from pyswarm.common.rules.releases import (
     describe_lock,
     describe_maintenance,
     describe_release,
+    unrestored_advice,
 )
 from pyswarm.manager.api.explain.explanation import Explanation
 from pyswarm.manager.core.health.assessor import Assessor
+from pyswarm.manager.core.releases.data_switch import switch_advice
 from pyswarm.manager.core.releases.hand_changes import changed_services
 from pyswarm.manager.core.releases.history import rollback_target
 from pyswarm.manager.store.snapshot import Snapshot
@@ -36,10 +38,14 @@ def explain_stack(snapshot: Snapshot, stack: Stack, *, now: float) -> Explanatio
     if stack.maintenance is not None:
         facts.append(describe_maintenance(stack.id, stack.maintenance))
         remedies.append(f"`pyswarm stack maintenance off {stack.id}` ends the maintenance.")
-    if stack.is_releasing:
+    if stack.is_switching_data:
+        remedies.append(switch_advice(snapshot, stack))
+    elif stack.is_releasing:
         remedies.append(
             f"`pyswarm stack wait {stack.id}` follows the release, and `pyswarm stack abort {stack.id}` undoes it."
         )
+    elif unrestored := [service for service in services if service.restore_error]:
+        remedies += map(unrestored_advice, unrestored)
     elif shown and shown[-1].phase == Phase.FAILED:
         rollback = f", or run `pyswarm stack rollback {stack.id}`" if rollback_target(snapshot, stack) else ""
         remedies.append(f"Deploy it again{rollback}.")

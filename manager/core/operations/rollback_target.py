@@ -29,6 +29,10 @@ def with_rollback_target(snapshot: Snapshot, changed: Service, *, stored: Servic
 
 def _has_ended(snapshot: Snapshot, service: Service) -> bool:
     """A task that has exited stays wanted until its restart policy gives it up."""
+    stored = snapshot.service(service.id)  # the update has already started `service`
+    if stored is not None and stored.restore_error:
+        return True
+
     slots = slots_of(service, snapshot.tasks_by_id(service.id).values()).values()
     ended = [slot for slot in slots if not slot.live and has_exited(slot.newest) and not slot.newest.is_wanted]
     return 0 < len(ended) == len(slots)

@@ -58,4 +58,6 @@ def started(service: Service) -> Service:
         for run in (*service.runs, service.job_status)
     )
     cron = CronStatus(forced=service.cron.forced)
-    return replace(service, is_stopped=False, hold=hold, cron=cron, job_status=latest, runs=tuple(runs))
+    return replace(
+        service, is_stopped=False, restore_error="", hold=hold, cron=cron, job_status=latest, runs=tuple(runs)
+    )

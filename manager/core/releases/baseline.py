@@ -162,6 +162,7 @@ def _former(snapshot: Snapshot, name: str, service: Service | None, rollout: Rol
         spec_version=service.spec_version,
         # Backups cannot make a service fail, so an undo keeps them.
         deferred_defaults=tuple(name for name in noticeable_defaults(service) if name != BACKUPS),
+        had_restore_error=bool(service.restore_error),
     )
 
 

@@ -5,6 +5,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from pyswarm.common.rules.releases import describe_lock
+from pyswarm.manager.core.releases.data_switch import switch_advice
 from pyswarm.manager.core.releases.history import require_stack, write_stack
 from pyswarm.manager.store.changes import Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
@@ -21,7 +22,7 @@ def abort_release(snapshot: Snapshot, name: str, number: int, *, user: str) -> t
         if stack.rollout.data.stopped:
             raise FailedPrecondition(
                 f"the rollback of stack {name} has begun to restore its data, on which the newer version must not run",
-                remedy=f"Follow it with `pyswarm stack wait {name}`. The data that it replaces is saved.",
+                remedy=switch_advice(snapshot, stack),
             )
         number, stack = stack.rollout.number, replace(stack, rollout=replace(stack.rollout, aborted_by=user))
     elif stack.waiting is not None and number in (0, stack.waiting.number):

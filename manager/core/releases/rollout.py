@@ -14,7 +14,9 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from pyswarm.common.rules.convergence.failures import logs_remedy
 from pyswarm.common.rules.convergence.model import Convergence, ServiceProgress
+from pyswarm.common.rules.releases import unrestored_advice
 from pyswarm.common.rules.storage.persistence import is_persistent
 from pyswarm.common.rules.tasks.renewal import stale_files_remedy, was_only_renewed
 from pyswarm.common.specs.start_dependencies import with_dependencies
@@ -25,7 +27,12 @@ from pyswarm.manager.core.releases import transitions
 from pyswarm.manager.core.releases.awaited_copies import awaited_copy, copy_failure
 from pyswarm.manager.core.releases.baseline import undo_edit, undoable_services
 from pyswarm.manager.core.releases.checks import Judgement, Patience, Stopwatches, judge
-from pyswarm.manager.core.releases.conversions import converting_services, pinned_services, starting_services
+from pyswarm.manager.core.releases.conversions import (
+    converting_services,
+    pinned_services,
+    starting_services,
+    unrestored_services,
+)
 from pyswarm.manager.core.releases.folders import FolderAnswers, FolderRequest, repair_folders, undo_requests
 from pyswarm.manager.core.releases.history import (
     replaced_since,
@@ -41,6 +48,7 @@ from pyswarm.manager.core.releases.transitions import Context
 from pyswarm.manager.store.changes import Change, NewId, Plan
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import Option, SwarmError
+from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.releases import DataStep, Phase, ReleaseFailure, ReleasePolicy, Rollout, Stack
 
 LAST_OUTPUT_SECONDS: Final = 3.0
@@ -164,6 +172,8 @@ class _Advance:
 
     def step(self, stopwatches: Stopwatches) -> Step:
         is_undoing = self._status.phase == Phase.UNDOING
+        if unrestored := unrestored_services(self._snapshot, self._rollout):
+            return self._fail_unrestored(unrestored)
         if self._rollout.aborted_by:
             return self._abort(is_undoing=is_undoing)
         if self._rollout.data.step:
@@ -359,6 +369,14 @@ class _Advance:
         )
         stack = transitions.finish(self._context, self._stack, Phase.FAILED, failure=failure, note=note)
         return self._write(replace(stack, baseline=None), f"has failed: {failure.reason}")
+
+    def _fail_unrestored(self, services: Sequence[Service]) -> Step:
+        """A stopped service passes its check. The managers may have rolled it back before the release noticed."""
+        name = services[0].spec.name
+        failure = self._status.failure or ReleaseFailure(name, "its data was not restored", logs_remedy(name))
+        note = " ".join(map(unrestored_advice, services))
+        stack = transitions.finish(self._context, self._stack, Phase.FAILED, failure=failure, note=note)
+        return self._write(replace(stack, baseline=None), f"has failed: the data of {name} was not restored")
 
     def _announce_undo(self, failure: ReleaseFailure) -> Step:
         rollout = replace(self._rollout, undo_at=self._context.now + LAST_OUTPUT_SECONDS)

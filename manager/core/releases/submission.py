@@ -22,6 +22,7 @@ from pyswarm.manager.core.operations.stacks import StackChange, StackEdit, plan_
 from pyswarm.manager.core.releases import transitions
 from pyswarm.manager.core.releases.awaited_copies import awaited_copy
 from pyswarm.manager.core.releases.baseline import with_former_state
+from pyswarm.manager.core.releases.data_switch import switch_advice
 from pyswarm.manager.core.releases.hand_changes import overwritten_changes
 from pyswarm.manager.core.releases.history import (
     has_same_content,
@@ -176,8 +177,7 @@ def check_may_release(snapshot: Snapshot, draft: Draft, author: Author) -> None:
         check_stores_releases(snapshot, stack.id)
     if stack.is_switching_data:
         raise FailedPrecondition(
-            f"stack {stack.id} is in the middle of restoring its data",
-            remedy=f"Try again after `pyswarm stack wait {stack.id}`. `pyswarm volume ls --nodes` shows the progress.",
+            f"stack {stack.id} is in the middle of restoring its data", remedy=switch_advice(snapshot, stack)
         )
     if stack.lock is not None and not (draft.rollout.is_rollback and stack.lock.user == author.name):
         raise FailedPrecondition(

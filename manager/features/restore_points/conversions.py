@@ -3,7 +3,7 @@
     snapshot: the node copies the volumes between the two versions -> ready: the old version may not start
         -> the new version serves, or stays: the copy is dropped
         -> the old version is to return: a restore stops the tasks and fetches the copy -> ready
-            -> no task has served: the volumes are replaced
+            -> no task has served: the volumes are replaced. If that fails, the service is stopped
             -> otherwise they stay
 
 So it does not matter who brings the old version back: the release's undo, its `failure_action`, or a later release.
@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from pyswarm.common.rules.storage.mount_claims import writes_data
 from pyswarm.common.rules.tasks.servers import is_listening, shows_server
 from pyswarm.common.rules.tasks.task_ends import was_withdrawn
+from pyswarm.manager.core.releases.conversions import stop_former_version
 from pyswarm.manager.core.releases.history import require_release, with_status, write_stack
 from pyswarm.manager.core.releases.restore_points import new_images
 from pyswarm.manager.core.scheduler.mounts.holds import volumes_on_node
@@ -23,7 +24,7 @@ from pyswarm.manager.core.tasks.task_data import name_in_slot, name_on_node
 from pyswarm.manager.core.volumes.copies import find_point
 from pyswarm.manager.features.restore_points.operations import POINT_SECONDS, point_operations, restore_operations
 from pyswarm.manager.features.volumes.operations import operation_on
-from pyswarm.manager.features.volumes.phases import enter, fail
+from pyswarm.manager.features.volumes.phases import abandon, enter, fail
 from pyswarm.manager.features.volumes.sets import tasks_using
 from pyswarm.manager.store.changes import Change, NewId, Plan
 from pyswarm.manager.store.snapshot import Snapshot
@@ -104,6 +105,7 @@ def _start_restore(snapshot: Snapshot, guard: VolumeOperation, *, now: float, ne
     assert guard.point is not None
     copy_ids = [(part.name, part.new_copy_id) for part in guard.volumes]
     if not all(find_point(snapshot, name, copy_id)[0] for name, copy_id in copy_ids):
+        yield from stop_former_version(snapshot, guard, "the copy from before the new version was discarded").changes
         return
     for started in restore_operations(snapshot, copy_ids, guard.point, now=now, new_id=new_id):
         operation = replace(
@@ -119,7 +121,7 @@ def _finish_restore(snapshot: Snapshot, operation: VolumeOperation, now: float) 
     """The new version may have begun to serve just before it was stopped, so this is decided once it has ended."""
     names = [part.name for part in operation.volumes]
     if _may_have_new_writes(snapshot, operation):
-        return fail(snapshot, operation, "the new version has served, so its data stays", "", now=now)
+        return abandon(snapshot, operation, "the new version has served, so its data stays", "", now=now)
     if not operation.is_ready or tasks_using(snapshot, names, operation.source_node_id):
         return Plan()
 

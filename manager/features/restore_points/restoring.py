@@ -5,7 +5,7 @@
     SWITCH: all services stop, and each volume changes places with its copy
 
 Until every node is ready, a failure changes nothing. The rollback's stage starts the services again, so neither
-version runs on the other's data. What a volume held is a retained copy, which never expires.
+version runs on the other's data. What a volume held is a saved copy, which never expires.
 """
 
 from collections.abc import Sequence
@@ -125,6 +125,7 @@ def _switch(
     changes += (change for op in operations for change in enter(op, OperationPhase.STOPPING, now=now).changes)
     # An earlier attempt may have left services stopped.
     names = {service.spec.name for service in running} | _left_stopped(services, steps)
+    names |= {service.spec.name for service in services if service.restore_error}
     stack = _with_data(stack, rollout, step=DataStep.SWITCH.value, since=now, stopped=tuple(sorted(names)))
     return _write(snapshot, stack, "stops the services to restore their data", changes)
 
@@ -153,7 +154,8 @@ def _fail(
     changes: list[Change] = []
     if is_untouched:
         outcome = "No volume was changed."
-        changes += (Update(started(service)) for service in _stopped_services(snapshot, rollout))
+        stopped = _stopped_services(snapshot, rollout)
+        changes += (Update(started(service)) for service in stopped if not service.restore_error)
     else:
         outcome = (
             "The services stay stopped, because only some volumes were restored. Fix the cause, and run "

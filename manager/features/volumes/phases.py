@@ -9,6 +9,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from pyswarm.manager.core.releases.conversions import stop_former_version
 from pyswarm.manager.core.tasks.names import name_of_node
 from pyswarm.manager.core.volumes.copies import new_copy, replacement_reason, with_copies, without_copy
 from pyswarm.manager.core.volumes.relocation import relocate_volume
@@ -72,6 +73,22 @@ def fail(
     The cleanup is stored with the volumes, so that it outlives the operation if a node is down.
     `changed` are volume records that the caller has modified, to be included in the same write.
     """
+    plan = abandon(snapshot, operation, error, remedy, now=now, changed=changed)
+    if operation.guards_conversion and operation.kind is OperationKind.RESTORE:
+        plan += stop_former_version(snapshot, operation, error)
+    return plan
+
+
+def abandon(
+    snapshot: Snapshot,
+    operation: VolumeOperation,
+    error: str,
+    remedy: str,
+    *,
+    now: float,
+    changed: Iterable[ManagedVolume] = (),
+) -> Plan:
+    """Like `fail`, but an old version that waits for this restore may start without it."""
     operation = replace(operation, error=error, remedy=remedy)
     is_sealed = operation.kind is OperationKind.MOVE and operation.phase >= OperationPhase.SEALING
     changed_by_id = {record.id: record for record in changed}

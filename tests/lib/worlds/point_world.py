@@ -47,6 +47,7 @@ class PointWorld(ReleaseWorld):
         self.before_decisions: Callable[[], None] = lambda: None
         """Called after the nodes' results are recorded, where another loop of the leader may come first."""
         self._last_writers: dict[str, str] = {}
+        self._offers: dict[str, Writes] = {}
         self._results: dict[str, VolumeJobResult] = {}
         for node in list(self.snapshot.nodes()):
             self.describe(node.id, features=(*node.description.features, VOLUME_JOBS, RESTORE_POINTS))
@@ -93,7 +94,8 @@ class PointWorld(ReleaseWorld):
             self.apply(clean_up_volume(self.snapshot, volume.id, now=now).changes)
 
     def _run(self, job: VolumeJob) -> None:
-        if job.action in self.hung:
+        awaits_sender = job.action == VolumeJob.RECEIVE and job.volumes[0].name not in self._offers
+        if job.action in self.hung or awaits_sender:
             return
         result = self._results[job.id] = VolumeJobResult(job_id=job.id)
         if job.action in self.failing:
@@ -108,6 +110,11 @@ class PointWorld(ReleaseWorld):
                 self.copies[volume.copy_id] = self.data[volume.name]
             elif job.action == VolumeJob.FETCH:
                 self.copies[volume.copy_id] = self.copies[volume.source_copy_id]
+            elif job.action == VolumeJob.SERVE:
+                source_id = volume.source_copy_id
+                self._offers[volume.name] = self.copies[source_id] if source_id else self.data[volume.name]
+            elif job.action == VolumeJob.RECEIVE:
+                self.copies[volume.copy_id] = self._offers.pop(volume.name)
             elif job.action == VolumeJob.DISCARD:
                 self.copies.pop(volume.copy_id, None)
             elif job.action == VolumeJob.ACTIVATE and volume.copy_id in self.copies:

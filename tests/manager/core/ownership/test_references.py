@@ -174,7 +174,7 @@ RouteOptions: redirect allow backend inherit
 Scale: reason
 SecretReference: variable
 SecretSpec: name labels template_driver
-Service: pulled_images removed_slots deferred_defaults
+Service: pulled_images removed_slots deferred_defaults restore_error
 ServiceSpec: name labels member_group
 StoredLogin: registry repository
 Storage: stack

@@ -27,17 +27,17 @@ from pyswarm.manager.features.restore_points.new_volumes import start_copies
 from pyswarm.manager.features.volumes.api.volumes import plan_restore, visible_operation
 from pyswarm.manager.features.volumes.local.stack_volumes import forget_volume, remaining_data
 from pyswarm.manager.features.volumes.operations import new_operation, operation_on, start_changes
-from pyswarm.manager.features.volumes.requests import discard
+from pyswarm.manager.features.volumes.requests import discard, move
 from pyswarm.manager.features.volumes.sets import nodes_with_volume
 from pyswarm.manager.features.volumes.transitions import unfinished_operations
-from pyswarm.manager.store.changes import Create, Update
+from pyswarm.manager.store.changes import Create, Delete, Update
 from pyswarm.manager.store.formats import PREVIOUS_FORMAT
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, PermissionDenied
 from pyswarm.proto.model.conditions import DISK_LOW, NodeCondition
-from pyswarm.proto.model.releases import Release, Rollout, Stack
+from pyswarm.proto.model.releases import Release, ReleasePolicy, Rollout, Stack
 from pyswarm.proto.model.spec import Mount, RestartPolicy
 from pyswarm.proto.model.states import FailureAction, MountType, RestartCondition
-from pyswarm.proto.model.users import UserRole
+from pyswarm.proto.model.users import Quota, User, UserRole, UserSpec
 from pyswarm.proto.model.volumes import BackupPolicy, BackupTarget, ManagedVolume, OperationKind
 from pyswarm.proto.v1.volume_jobs_pb2 import VolumeJob
 from pyswarm.proto.v1.volumes_pb2 import RestoreVolumeRequest
@@ -357,10 +357,14 @@ def test_an_operator_restores_and_deletes_what_a_rollback_has_set_aside(world):
 
 
 @pytest.mark.parametrize("act", [restore_as, discard_as])
-@pytest.mark.parametrize("cause", ["viewer", "stranger", "elevated service", "shared volume", "other copy"])
+@pytest.mark.parametrize(
+    "cause", ["viewer", "viewer after down", "stranger", "elevated service", "shared volume", "other copy"]
+)
 def test_nobody_else_handles_that_data_and_an_operator_no_other(world, act, cause):
     copy_id, rights = set_aside(world), OPERATOR
-    if cause == "viewer":
+    if cause == "viewer after down":
+        down(world)
+    if cause.startswith("viewer"):
         rights = replace(OPERATOR, role=UserRole.VIEWER)
     if cause == "stranger":
         rights = replace(OPERATOR, scope=Scope(("bank",)))
@@ -371,7 +375,7 @@ def test_nobody_else_handles_that_data_and_an_operator_no_other(world, act, caus
         world.run_for(10)
     if cause == "other copy":
         record = record_for(world.snapshot, DATA, home(world))
-        world.apply([Update(replace(record, copies=tuple(replace(c, reason="moved") for c in record.copies)))])
+        world.apply([Update(replace(record, copies=tuple(replace(c, origin=None) for c in record.copies)))])
 
     with pytest.raises(PermissionDenied):
         act(world, rights, copy_id)
@@ -436,6 +440,39 @@ def test_data_that_a_client_may_have_written_is_not_restored_unasked(world, caus
     assert "rollback --with-data shop" in data_advice("shop", status)
 
 
+def fail_to_restore(world, **request):
+    world.failing.add(VolumeJob.FETCH)
+    status = world.up(shop(db="bad", migrate=1, web=1), **request)
+    world.lead_for(60)
+    world.failing.clear()
+    return status
+
+
+@pytest.mark.parametrize("policy", [ReleasePolicy.UNDO.value, ReleasePolicy.PAUSE.value])
+def test_the_old_version_stays_stopped_if_its_data_cannot_be_restored(world, policy):
+    status = fail_to_restore(world, policy=policy)
+    assert (status.phase, world.data[DATA][-1], running_images(world)) == ("failed", "db:bad", ["web:1"])
+    explanation = explain_stack(world.snapshot, world.stack, now=world.clock.now())
+    for text in (status.note, " ".join(explanation.remedies)):
+        assert all(part in text for part in ("shop_db stays stopped", "no space left", "rollback --with-data shop"))
+
+    assert roll_back(world).phase == "succeeded"
+    assert (world.data[DATA], running_images(world)) == (("db:1", "row", "db:1"), ["db:1", "web:1"])
+
+
+def test_a_second_failed_version_does_not_bring_the_old_one_onto_data_that_was_not_restored(world):
+    fail_to_restore(world)
+    world.broken.add("db:3")
+    assert world.up(shop(db=3, migrate=1, web=1)).phase == "failed"
+    world.lead_for(60)
+    assert world.data[DATA].count("db:1") == 1
+
+
+def test_a_corrected_version_starts_on_data_that_was_not_restored(world):
+    fail_to_restore(world)
+    assert (world.up(shop(db=3, migrate=1, web=1)).phase, running_images(world)) == ("succeeded", ["db:3", "web:1"])
+
+
 def test_a_missing_image_leaves_the_old_version_running_and_no_operation_behind(world):
     world.missing = {"db:2"}
     (task,) = world.running("shop_db")
@@ -494,6 +531,31 @@ def test_nothing_interrupts_a_rollback_while_its_services_are_stopped(world):
     assert running_images(world) == ["db:1", "web:1"]
 
 
+def test_a_rollback_that_waits_for_a_lost_node_names_it_and_ends_when_it_is_removed(world):
+    migrate(world)
+    node = world.snapshot.node(home(world))
+    world.hung.add(VolumeJob.ACTIVATE)
+    world.submit_data_rollback()
+    world.lead_for(5)
+    world.kill(node.id)
+    world.lead_for(120)
+
+    explanation = explain_stack(world.snapshot, world.stack, now=world.clock.now())
+    texts = [" ".join((*explanation.facts, *explanation.remedies))]
+    for request in (lambda: world.submit(shop(db=3)), lambda: abort_release(world.snapshot, "shop", 0, user="alice")):
+        with pytest.raises(FailedPrecondition) as refusal:
+            request()
+        texts.append(refusal.value.remedy)
+    for text in texts:
+        assert f"node {node.description.hostname}, which is down" in text
+        assert (f"pyswarm node rm {node.description.hostname}" in text, "stack abort" in text) == (True, False)
+
+    world.apply([Delete("node", node.id)])
+    assert world.finish().phase in ("undone", "failed")
+    assert "migrated to 2" in world.data[DATA]
+    world.submit(shop(db=1, migrate=2, web=3))
+
+
 def test_services_stay_stopped_if_only_one_of_two_nodes_restores_until_the_rollback_is_repeated():
     def with_uploads(version):
         *others, web = shop(db=1, migrate=version, web=version)
@@ -526,6 +588,56 @@ def test_points_are_limited_in_number_and_give_way_to_a_filling_disk(world):
     world.apply([Update(replace(node, status=replace(node.status, conditions=(NodeCondition(DISK_LOW),))))])
     world.lead_for(3)
     assert world.copies == {}
+
+
+def set_disk_quota(world, *, used_bytes):
+    spec = UserSpec("team", UserRole.OPERATOR, ("shop",), quota=Quota(disk_bytes=1000))
+    user = replace(world.snapshot.find(User, "team") or User("team", spec=spec), measured_disk_bytes=used_bytes)
+    world.apply([Update(user) if user.version else Create(user)])
+
+
+def test_a_point_takes_at_most_half_of_a_quota_and_none_is_taken_above_it(world):
+    set_disk_quota(world, used_bytes=100)
+    assert [volume.limit_bytes for volume in migrate(world).point.covered] == [500]
+
+    set_disk_quota(world, used_bytes=2000)
+    status = migrate(world, 3)
+    assert (status.phase, status.point.volumes[0].omission) == ("succeeded", "the stack is over its disk quota")
+
+
+def test_points_give_way_to_a_quota_and_data_that_was_set_aside_does_not(world):
+    copy_id = set_aside(world)
+    assert len(world.copies) == 2
+    set_disk_quota(world, used_bytes=2000)
+    world.lead_for(3)
+    assert list(world.copies) == [copy_id]
+
+
+def test_a_quota_does_not_take_the_point_from_a_rollback_that_is_under_way(world):
+    migrate(world)
+    world.submit_data_rollback()
+    set_disk_quota(world, used_bytes=2000)
+    assert (world.finish().phase, world.data[DATA]) == ("succeeded", ("db:1", "row", "db:1"))
+
+
+@pytest.mark.parametrize("is_former_node_down", [False, True])
+def test_a_rollback_with_data_fetches_its_point_from_the_node_that_the_volume_has_left(world, is_former_node_down):
+    migrate(world)
+    former_id = home(world)
+    record = record_for(world.snapshot, DATA, former_id)
+    world.apply(move(world.snapshot, record, to_node="", now=world.clock.now(), new_id=world.new_id).changes)
+    world.lead_for(20)
+    node_id = home(world)
+    assert node_id != former_id
+
+    if is_former_node_down:
+        world.kill(former_id)
+        world.lead_for(20)
+        with pytest.raises(FailedPrecondition, match="on a node that is down"):
+            world.submit_data_rollback()
+        world.boot(former_id)
+    assert (roll_back(world).phase, world.data[DATA]) == ("succeeded", ("db:1", "row", "db:1"))
+    assert [task.node_id for task in world.running("shop_db")] == [node_id]
 
 
 def test_the_points_of_a_removed_volume_go_with_it(world):
