@@ -44,6 +44,7 @@ from pyswarm.agent_runtime.kernel.files.trees import remove_tree
 from pyswarm.agent_runtime.kernel.process import open_pidfd
 from pyswarm.common.clock import Clock
 from pyswarm.common.specs.storage.untracked_files import untracked_files
+from pyswarm.common.values.container_name import is_attached_job_config
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, Reason
 from pyswarm.proto.model.spec import LogDriver
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -360,7 +361,9 @@ class Containers:
                 await self.settlement.settle(entry, discard=False)
             if layer := self.preparer.state.limited_layer(entry.record):
                 await asyncio.to_thread(layer.unmount)
-            self.log_archive.keep(entry.record, entry.log)
+            # The output of `compose run` may be a dump or a shell session, and viewers can read the archive.
+            if not is_attached_job_config(entry.record.config):
+                self.log_archive.keep(entry.record, entry.log)
             leftovers = [self.preparer.state.discard(entry.record.id)]
             entry.detach_clients(None)
             entry.close()

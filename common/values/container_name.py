@@ -31,6 +31,11 @@ def is_standalone_config(config: "ContainerConfig") -> bool:
     return config.restartable and TASK_LABEL not in config.labels
 
 
+def is_attached_job_config(config: "ContainerConfig") -> bool:
+    """Whether the container runs the command of a `compose run` whose client receives its output."""
+    return config.stdin_once and TASK_LABEL in config.labels
+
+
 def task_id_of(container_id: str, config: "ContainerConfig") -> str:
     """Return the task's id for an init container or sidecar. Any other container's own id is returned."""
     return config.labels.get(TASK_LABEL, container_id) if CONTAINER_LABEL in config.labels else container_id

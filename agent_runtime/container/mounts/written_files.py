@@ -32,7 +32,7 @@ from pyswarm.common.log import get_logger
 from pyswarm.common.specs.storage.image_mounts import WRITTEN_PATHS_MAX
 from pyswarm.common.specs.storage.untracked_files import UNTRACKED_FILE_BYTES_MAX
 from pyswarm.common.stored_paths import path_exists
-from pyswarm.common.values.container_name import TASK_LABEL
+from pyswarm.common.values.container_name import TASK_LABEL, is_attached_job_config
 from pyswarm.proto.errors import DISK_FULL_REMEDY, FailedPrecondition, ResourceExhausted
 from pyswarm.proto.v1 import types_pb2 as types
 
@@ -67,7 +67,8 @@ class WrittenFileKeeper:
             try:
                 if mount.writable:
                     is_kept |= await run_to_completion(partial(self._keep, record, Path(directory), mount))
-                if record.created.mounted_images[mount.source].untracked:
+                # The files of `compose run` are those of its service or of the user's checkout, so it loses none.
+                if record.created.mounted_images[mount.source].untracked and not is_attached_job_config(record.config):
                     await run_to_completion(partial(self._keep_untracked, record, Path(directory), mount))
             except (OSError, FailedPrecondition) as error:
                 log.error("failed to keep a task's written files", container=record.id, mount=mount.target, error=error)

@@ -74,6 +74,15 @@ async def test_only_unshared_anonymous_volumes_go_with_their_container_and_only_
     assert sorted(path.name for path in runtime.root.iterdir()) == ["other", "volumes"]
 
 
+@pytest.mark.parametrize("is_attached", [False, True])
+async def test_a_tasks_log_is_archived_unless_a_client_received_the_output(runtime: Runtime, is_attached: bool) -> None:
+    config = runtime.add("job", **STOPPED).record.config
+    config.labels["pyswarm.task"] = "t1"
+    config.stdin_once = is_attached
+    await runtime.containers.remove("job", force=False)
+    assert runtime.parts["log_archive"].keep.called != is_attached
+
+
 async def test_a_running_container_is_removed_only_by_force_and_is_killed_first(runtime: Runtime) -> None:
     runtime.add("web", **RUNNING)
     with pytest.raises(FailedPrecondition, match="is running"):

@@ -176,3 +176,16 @@ async def test_the_small_untracked_files_of_a_started_mount_are_kept_once(
         assert [list(kept.paths) for kept in task.store.all()] == [expected] * bool(expected)
         for kept in task.store.all():
             task.store.remove(kept.id)
+
+
+async def test_a_one_off_command_keeps_what_it_wrote_but_not_what_was_shipped(task: Task, tmp_path, monkeypatch):
+    def overlay(layers: list[str], directory: Path) -> int:
+        directory.mkdir(exist_ok=True)
+        return os.open(layers[0], os.O_RDONLY)
+
+    monkeypatch.setattr("pyswarm.agent_runtime.container.mounts.written_files.image_overlay", overlay)
+    task.record.created.mounted_images["site"] = MountedImage("id", (str(tmp_path / "layer"),), ("site/file",))
+    task.record.config.stdin_once = True
+    write(task.site, {"result": "new"})
+    assert await task.keep()
+    assert [kept.paths for kept in task.store.all()] == [("result",)]
