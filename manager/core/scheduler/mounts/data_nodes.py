@@ -73,7 +73,7 @@ def _split_volumes_wait(destination: Destination, group: PlacementGroup) -> str:
     stranded = next(lost_nodes, destination.volume_nodes[0])
 
     problem = f"no node has all of its volumes ({locations_text(destination.split)})"
-    return f"{problem}; {_remedy(snapshot, stranded, group.revision.service_name)}"
+    return f"{problem}; {_remedy(snapshot, stranded, group.revision)}"
 
 
 def _data_node_wait(volume_node: VolumeNode, obstacle: str, group: PlacementGroup) -> StateReason:
@@ -90,7 +90,7 @@ def _data_node_wait(volume_node: VolumeNode, obstacle: str, group: PlacementGrou
     if info is not None and _may_recover(info.node, group.revision):
         data += f"; it starts once the node has recovered (see `pyswarm why {node_name(info.node)}`)"
     elif obstacle != STILL_STOPPING:
-        data += f"; {_remedy(group.snapshot, volume_node, group.revision.service_name)}"
+        data += f"; {_remedy(group.snapshot, volume_node, group.revision)}"
     return ReasonCode.DATA_NODE.of(node=name, data=data)
 
 
@@ -170,11 +170,18 @@ def _may_recover(node: Node, revision: Revision) -> bool:
     return has_condition or node.status.state is not NodeState.READY
 
 
-def _remedy(snapshot: Snapshot, volume_node: VolumeNode, service_name: str) -> str:
+def _remedy(snapshot: Snapshot, volume_node: VolumeNode, revision: Revision) -> str:
     """Return what the operator can do. `pyswarm why` ranks the options, as a task's message would become stale."""
     if is_lost(snapshot.node(volume_node.node_id)):
-        return f"`pyswarm why {service_name}` lists the ways to continue, safest first"
+        return ways_to_continue(revision)
     return f"to keep them, run `{move_command(volume_node)}`"
+
+
+def ways_to_continue(revision: Revision) -> str:
+    """`compose run` removes a job that does not start, so the user is sent to the service that it was made from."""
+    one_off = revision.task_template.one_off
+    name = one_off.service if one_off is not None and one_off.service else revision.service_name
+    return f"`pyswarm why {name}` lists the ways to continue, safest first"
 
 
 def _is_moving_off(task: Task, node_id: str, group: PlacementGroup) -> bool:

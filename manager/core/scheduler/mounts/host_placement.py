@@ -13,6 +13,7 @@ from pyswarm.manager.core.scheduler.mounts.data_nodes import (
     data_node_refusal,
     node_rank,
     place_with_data,
+    ways_to_continue,
 )
 from pyswarm.manager.core.scheduler.mounts.destination import Destination, VolumeNode
 from pyswarm.manager.core.scheduler.mounts.folder_placement import TRIES_MAX, FolderGroup, FolderRoute
@@ -103,7 +104,7 @@ def _place_at_home(task: Task, home: HostFolder, tried: Mapping[str, str], group
 
     data = f"host folder {home.path} and {obstacle}"
     if obstacle != STILL_STOPPING:
-        data += f"; `pyswarm why {group.revision.service_name}` lists the ways to continue, safest first"
+        data += f"; {ways_to_continue(group.revision)}"
     return task, "", ReasonCode.DATA_NODE.of(node=home_node.name or home.node_id, data=data)
 
 

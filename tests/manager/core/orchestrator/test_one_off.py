@@ -122,6 +122,18 @@ def test_the_record_of_a_volume_does_not_grow_with_each_run(monkeypatch: pytest.
     assert [use.service_name for use in location.uses] == ["shop_second", "shop_third"]
 
 
+def test_the_remedy_for_a_lost_data_node_names_the_service_which_outlives_the_job():
+    world, data = world_of(2), (Mount(MountType.VOLUME, "shop_data", "/data"),)
+    world.create(replace(a_service_spec("shop_web", container=ContainerSpec("web:1", mounts=data)), labels=LABELS))
+    world.settle()
+    world.kill(world.running("shop_web")[0].node_id)
+    world.settle()
+    world.create(one_off(mounts=data))
+    pass_time(world, 20)
+    (task,) = world.tasks("shop_run")
+    assert "`pyswarm why shop_web` lists the ways" in task.status.err
+
+
 def test_it_is_removed_if_its_dependency_never_comes():
     world = world_of(1)
     world.create(replace(one_off(), depends_on=(Dependency("shop_db"),)))
