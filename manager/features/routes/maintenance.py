@@ -105,6 +105,5 @@ def maintenance_notice(snapshot: Snapshot, name: str) -> Problem | None:
     stack = snapshot.stack(name)
     if stack is None or stack.maintenance is None:
         return None
-    return Problem(
-        describe_maintenance(name, stack.maintenance), f"To end it, run `pyswarm stack maintenance off {name}`."
-    )
+    remedy = f"To end the maintenance, run `pyswarm stack maintenance off {name}`."
+    return Problem(describe_maintenance(name, stack.maintenance), remedy)
