@@ -56,7 +56,7 @@ from pyswarm.cli.settings import Settings
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.specs.start_dependencies import with_dependencies
 from pyswarm.common.values.object_name import stack_service_name
-from pyswarm.proto.errors import FailedPrecondition, NotFound
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.model.spec import OneOff
 
 _FLAGS_FOR_FILES: Final = {
@@ -141,7 +141,7 @@ def run(settings: Settings, /, key: str, **flags: Any) -> int:
     if flags["deployed"] or _is_without_files(selection):
         return _run_deployed(settings, select(selection).stack, key, flags)
 
-    project = load_project(selection)
+    project = _load_project(selection)
     if key not in (keys := services_of(project.tree)):
         raise NotFound(f"no such service: {key}", remedy=did_you_mean(key, keys) or "Check the Compose file.")
     service = stack_service_name(project.name, key)
@@ -184,9 +184,23 @@ def run(settings: Settings, /, key: str, **flags: Any) -> int:
     return result
 
 
+def _load_project(options: ProjectOptions) -> Project:
+    try:
+        return load_project(options)
+    except InvalidArgument as error:
+        if _has_files(options):
+            raise
+        remedy = f"{error.remedy}\n`pyswarm compose -p NAME run` needs no files; `pyswarm compose ls` lists the names."
+        raise InvalidArgument(error.message, remedy=remedy) from error
+
+
 def _is_without_files(options: ProjectOptions) -> bool:
     is_named = options.name or os.environ.get(NAME_VARIABLE)
-    return bool(is_named) and not (options.files or options.directory or has_default_files())
+    return bool(is_named) and not _has_files(options)
+
+
+def _has_files(options: ProjectOptions) -> bool:
+    return bool(options.files or options.directory or has_default_files())
 
 
 def _run_deployed(settings: Settings, stack: str, key: str, flags: Mapping[str, Any]) -> int:

@@ -78,3 +78,4 @@ def test_mistakes_have_a_remedy(pyswarm: Any):
     assert "web" in pyswarm.fails(*RUN, "wbe")
     assert "stack ls" in pyswarm.fails("compose", "-p", "shpo", "run", "web")
     assert "--build needs the project's files" in pyswarm.run(*RUN, "--build", "web").err
+    assert "compose -p NAME run" in pyswarm.fails("compose", "run", "web")
