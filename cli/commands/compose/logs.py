@@ -60,12 +60,15 @@ def logs(
 
     async def print_lines() -> None:
         async with connect(settings) as client:
-            members, tasks = await find_tasks(client, selection)
+            is_removed = not await client.services(stack=selection.stack)
+            # After `down`, only the Compose file or the kept logs know the services' names.
+            knows_names = selection.project is not None or not is_removed
+            members, tasks = await find_tasks(client, selection if knows_names else replace(selection, keys=()))
             is_tail = query.tail >= 0 and not has_filter
             names = LogNames(members, tasks, index=index if members else 0, is_tail=is_tail, no_color=no_color)
             show, ids = partial(print_batches, client, names), tuple({member.row.service.id for member in members})
             is_search = has_filter or bool(query.since or query.until)
-            if not members and not await client.services(stack=selection.stack):
+            if is_removed:
                 await print_removed(show)
             elif not members:
                 echo_stderr(f"Project {selection.stack} has no such service deployed.")
@@ -88,8 +91,11 @@ def logs(
         echo_stderr(f"Project {selection.stack} has no such service deployed.")
         queries = [replace(query, name=f"{selection.stack}_{key}") for key in services]
         for each in queries or [replace(query, stack=selection.stack)]:
-            with suppress(NotFound):  # it has left no logs either
+            try:
                 await show(replace(each, follow=False))
+            except NotFound:  # it has left no logs either
+                if services and selection.project is None:
+                    raise
 
     async def print_batches(client: ControlClient, names: LogNames, query: LogQuery) -> None:
         async for batch in batches_with_gaps_shown(client, query):

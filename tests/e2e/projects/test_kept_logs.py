@@ -32,6 +32,9 @@ def test_a_line_is_found_after_20_deploys_and_a_down(developer: Developer) -> No
         "web-1  | version 1 failed to connect",
         "web-1  - retrying",
     ]
+    without_files = ("compose", "-p", developer.name, "logs", *hit)
+    assert developer.ok(*without_files, "web") == "web-1  | version 1 failed to connect\n"
+    assert "no such service" in developer.fails(*without_files, "wbe")
 
 
 def test_the_crash_is_found_after_its_task_has_left_the_history(cluster: Cluster) -> None:
