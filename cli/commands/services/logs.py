@@ -20,6 +20,7 @@ from pyswarm.cli.view.table import SHORT_ID
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.concurrency.timeouts import time_limit
 from pyswarm.common.printable import escape_line
+from pyswarm.proto.errors import InvalidArgument
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -104,11 +105,17 @@ def query_of(
 ) -> LogQuery:
     """Return a query that names nothing yet. Raises InvalidArgument."""
     now = SYSTEM_CLOCK.now()
-    end = parse_since(until, now=now)
+    start, end = parse_since(since, now=now), parse_since(until, now=now)
+    if 0 < end < start:
+        raise InvalidArgument(
+            "--since is later than --until, so no line can match",
+            remedy="Swap them. Ages count back from now, as in --since 2h --until 1h.",
+        )
+
     return LogQuery(
         follow=follow and not 0 < end <= now,  # after `until`, there is nothing to follow
         tail=tail_count(tail),
-        since=parse_since(since, now=now),
+        since=start,
         until=end,
         text=grep,
         ignore_case=ignore_case,
