@@ -450,7 +450,7 @@ async def test_the_remedies_for_manifests_name_the_argument_that_skips(client: C
     file = tmp_path / "app.yaml"
     file.write_text("---\n".join(f"apiVersion: a/v1\nkind: Own{n}\nmetadata: {{name: x}}\n" for n in range(12)))
     with pytest.raises(InvalidArgument) as failure:
-        await client.deploy_stack("s", file)
+        await client.deploy("s", file)
     assert 'leave it out with skip=["Own11"].' in failure.value.remedy
     assert "--skip" not in failure.value.remedy
 
