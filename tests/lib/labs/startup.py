@@ -50,8 +50,9 @@ def new_lab(*, managers: int, workers: int, labs: Path | None = None) -> Iterato
             # Not pytest's directory: a unix socket's path has at most 107 characters.
             labs = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="l")))
         # Its cgroups are named after it, and harness/ownership.py finds their test run by the pid.
+        # `pyswarm.start_lab` counts its own labs, whose names begin with a t.
         lab = _LabWithAwkwardRegistry.create(
-            f"t{os.getpid():x}n{next(_numbers)}", managers=managers, workers=workers, labs=labs
+            f"e{os.getpid():x}n{next(_numbers)}", managers=managers, workers=workers, labs=labs
         )
         stack.callback(lab.down)
         yield lab
