@@ -1,6 +1,5 @@
 """`container diff`, `commit` and `export`, and `image import`: convert between containers, tar archives and images."""
 
-import json
 import sys
 from collections.abc import AsyncIterator, Sequence
 from contextlib import ExitStack
@@ -11,18 +10,14 @@ import click
 
 from pyswarm.cli.atomic_file import open_archive_output
 from pyswarm.cli.client.builds.build import builder_of
-from pyswarm.cli.client.local.runtime import CALL_TIMEOUT_SECONDS, CHUNK_BYTES, runtime_channel
+from pyswarm.cli.client.local.runtime import CHUNK_BYTES, runtime_channel
 from pyswarm.cli.client.run import run
-from pyswarm.cli.client.tasks.containers import connect_containers
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands import pass_settings
+from pyswarm.cli.library.containers.filesystem import commit_container, export_container, list_changes
 from pyswarm.cli.settings import Settings
-from pyswarm.common.docker_api.build import committed_config
 from pyswarm.common.printable import escape_line
-from pyswarm.common.rpc.client import open_unix_channel
-from pyswarm.common.values.container_name import is_standalone_config
 from pyswarm.proto.v1 import build_pb2 as pb
-from pyswarm.proto.v1 import local_pb2, local_pb2_grpc, runtime_pb2
 
 _changes_option = click.option(
     "-c",
@@ -34,23 +29,13 @@ _changes_option = click.option(
 )
 
 
-async def _get_container(settings: Settings, name: str) -> runtime_pb2.Container:
-    async with connect_containers(settings) as containers:
-        return await containers.get(name)
-
-
 @click.command(
     cls=Command, help="List the changes to a container's filesystem. Files are added (A), changed (C) or deleted (D)."
 )
 @click.argument("container")
 @pass_settings
 def diff(settings: Settings, container: str) -> None:
-    async def list_changes() -> pb.FileChanges:
-        message = await _get_container(settings, container)
-        async with runtime_channel(settings) as channel:
-            return await builder_of(channel).ListChanges(runtime_pb2.ContainerId(id=message.id))
-
-    for change in run(list_changes()).changes:
+    for change in run(list_changes(settings, container)).changes:
         path = change.path.decode(errors="surrogateescape")
         click.echo(f"{'CAD'[change.kind]} {escape_line(path)}")
 
@@ -68,19 +53,7 @@ def commit(
 ) -> None:
     request = pb.CommitContainerRequest(name=name, author=author, comment=message, changes=changes, no_pause=not pause)
 
-    async def commit_container() -> pb.BuildResult:
-        inspected = await _get_container(settings, container)
-        request.id = inspected.id
-        if is_standalone_config(inspected.config):
-            async with open_unix_channel(settings.paths.worker_socket) as channel:
-                local = local_pb2_grpc.LocalStub(channel)
-                selector = local_pb2.ContainerSelector(container=inspected.id)
-                standalone = await local.GetOwnContainer(selector, timeout=CALL_TIMEOUT_SECONDS)
-            request.config_json = json.dumps(committed_config(standalone.spec)).encode()
-        async with runtime_channel(settings) as channel:
-            return await builder_of(channel).CommitContainer(request)
-
-    click.echo(run(commit_container()).image_id)
+    click.echo(run(commit_container(settings, container, request)).image_id)
 
 
 @click.command(cls=Command, help="Export a container's filesystem as a tar archive. Mounts are not included.")
@@ -88,15 +61,8 @@ def commit(
 @click.argument("container")
 @pass_settings
 def export(settings: Settings, file: str | None, container: str) -> None:
-    async def export_to(archive: BinaryIO) -> None:
-        message = await _get_container(settings, container)
-        async with runtime_channel(settings) as channel:
-            async for chunk in builder_of(channel).ExportContainer(runtime_pb2.ContainerId(id=message.id)):
-                archive.write(chunk.data)
-        archive.flush()
-
     with open_archive_output(file) as archive:
-        run(export_to(archive))
+        run(export_container(settings, container, archive))
 
 
 @click.command(
