@@ -92,7 +92,8 @@ async def test_a_saved_image_is_pruned_and_loaded_again(engine: EngineClient) ->
     (listed,) = (await engine.ask("GET", "/images/json")).json
     assert (listed["RepoTags"], listed["Size"]) == (["small:1"], 5)
     saved = await engine.ask("GET", f"/images/get?names={listed['Id']}")
-    assert (await engine.ask("GET", "/images/other/get")).status == 404
+    missing = await engine.ask("GET", "/images/other/get")
+    assert (missing.status, missing.json["message"].lower()) == (404, "no such image: other")
     assert (await engine.ask("POST", "/images/prune")).json == {"ImagesDeleted": None, "SpaceReclaimed": 0}
     pruned = (await engine.ask("POST", '/images/prune?filters={"dangling":["false"]}')).json
     assert pruned == {"ImagesDeleted": [{"Untagged": "small:1"}, {"Deleted": listed["Id"]}], "SpaceReclaimed": 5}

@@ -27,11 +27,13 @@ from msgspec.structs import replace
 from pyswarm.common.rpc.access import rules
 from pyswarm.manager.api import logs
 from pyswarm.manager.api.access.redaction import mask
+from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.access.scope import Scope
 from pyswarm.manager.store.changes import Create, Delete
-from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.errors import Option, SwarmError
 from pyswarm.proto.model.networks import NetworkReference, NetworkSpec, NetworkTrouble
 from pyswarm.proto.model.objects import Attachment, ClusterImage, Network, Task
+from pyswarm.proto.model.releases import ReleaseFailure, ReleaseStatus
 from pyswarm.proto.model.spec import ConfigSpec, LogDriver, Mount, SecretSpec, ServiceSpec, VolumeSpec
 from pyswarm.proto.model.states import MountType, TaskState
 from pyswarm.proto.model.users import UserRole
@@ -229,3 +231,10 @@ def test_the_reads_of_an_operator_name_no_other_stack(cluster: UserCluster) -> N
 )
 def test_messages_keep_only_names_in_the_scope(text: str, masked: str) -> None:
     assert mask(text, Scope(("shop",))) == masked
+
+
+def test_the_parts_of_a_failed_releases_remedy_hide_the_same_names_as_its_text() -> None:
+    failure = ReleaseFailure().with_remedy("It is published by service bank_db. Raise ", Option("--wait-timeout"), ".")
+    masked = Rights(UserRole.OPERATOR, Scope(("shop",))).redact_release(ReleaseStatus(failure=failure)).failure
+    assert "bank_db" not in repr(masked)
+    assert Option("--wait-timeout") in masked.remedy_with_options().parts
