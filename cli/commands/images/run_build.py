@@ -86,8 +86,7 @@ def run_build(settings: Settings, options: BuildOptions) -> None:
         if settings.context is None:
             result = run(display.follow(build_on_node(settings, request, inputs, display.update, file_archives)))
         else:
-            from pyswarm.cli.commands.images.remote_builds import build_in_cluster
-            from pyswarm.cli.library.images.lab_builds import store_in_cluster, with_logins
+            from pyswarm.cli.library.images.remote_builds import build_in_cluster, store_in_cluster, with_logins
 
             if is_in_cluster:
                 result = run(build_in_cluster(settings, request, inputs, display))

@@ -98,8 +98,7 @@ def load(settings: Settings, file: str | None, quiet: bool) -> None:
         if settings.context is None:
             loaded, lone_tags = run(load_from(archive))
         else:
-            from pyswarm.cli.commands.images.remote_builds import load_into_cluster
-            from pyswarm.cli.library.images.lab_builds import store_in_cluster
+            from pyswarm.cli.library.images.remote_builds import load_into_cluster, store_in_cluster
 
             if not reaches_node(settings):
                 run(load_into_cluster(settings, archive, quiet=quiet))

@@ -1,4 +1,4 @@
-"""Build one image on this node, and save or push it. lab_builds.py adds what a lab's host needs."""
+"""Build one image on this node, and save or push it. remote_builds.py builds through a context."""
 
 from collections.abc import Callable, Sequence
 from typing import IO

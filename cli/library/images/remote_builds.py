@@ -1,14 +1,22 @@
-"""Build on a lab's host, which does the work as for its own user. Then the cluster stores the images too."""
+"""Build and load images through a context: a node does the work, and the cluster stores the images.
+
+In a lab, the selected host does the work as for its own user, and then the cluster stores the images too.
+"""
 
 from collections.abc import Sequence
 from dataclasses import replace
+from typing import BinaryIO
+
+import click
 
 from pyswarm.cli import notices
 from pyswarm.cli.client.builds.build import Offered
 from pyswarm.cli.client.builds.registry_logins import find_callers_login
+from pyswarm.cli.client.builds.remote_build import RemoteBuilder
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.library.images.cluster_images import image_offers
 from pyswarm.cli.library.projects.building.dockerfile_reads import named_registries
+from pyswarm.cli.progress.build_display import BuildDisplay
 from pyswarm.cli.settings import Settings
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import SwarmError
@@ -37,3 +45,24 @@ async def store_in_cluster(settings: Settings, names: Sequence[str]) -> None:
                 await offers.push(name)
     except SwarmError as error:
         notices.warn(f"the image is on the lab's host, but the cluster has not stored it: {error.message}")
+
+
+async def build_in_cluster(
+    settings: Settings, request: pb.BuildRequest, inputs: Offered, display: BuildDisplay
+) -> pb.BuildResult:
+    settings.announce_context()
+    async with connect(settings) as client:
+        builder, registries = RemoteBuilder(settings, client), named_registries(request)
+        built = await display.follow(builder.build(request, inputs, display.update, registries=registries))
+    if display.mode != "quiet":
+        display.echo([f"built on {built.node_name} and stored in the cluster: {i.reference}" for i in built.images])
+    built.result.names[:] = [image.reference.partition("@")[0] for image in built.images]
+    return built.result
+
+
+async def load_into_cluster(settings: Settings, archive: BinaryIO, *, quiet: bool) -> None:
+    settings.announce_context()
+    async with connect(settings) as client:
+        images = await RemoteBuilder(settings, client).load(archive)
+    for image in images if not quiet else ():
+        click.echo(f"Loaded image: {image.reference.partition('@')[0]}")
