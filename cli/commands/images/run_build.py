@@ -89,7 +89,12 @@ def run_build(settings: Settings, options: BuildOptions) -> None:
             from pyswarm.cli.library.images.remote_builds import build_in_cluster, store_in_cluster, with_logins
 
             if is_in_cluster:
-                result = run(build_in_cluster(settings, request, inputs, display))
+                built = run(
+                    build_in_cluster(settings, request, inputs, on_progress=display.update, follow=display.follow)
+                )
+                stored = [f"built on {built.node_name} and stored in the cluster: {i.reference}" for i in built.images]
+                display.echo(stored if display.mode != "quiet" else ())
+                result = built.result
             else:
                 # The context reaches the node itself, which builds as it would for a local command.
                 inputs = with_logins(settings, request, inputs)

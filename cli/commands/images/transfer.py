@@ -101,7 +101,9 @@ def load(settings: Settings, file: str | None, quiet: bool) -> None:
             from pyswarm.cli.library.images.remote_builds import load_into_cluster, store_in_cluster
 
             if not reaches_node(settings):
-                run(load_into_cluster(settings, archive, quiet=quiet))
+                names = run(load_into_cluster(settings, archive))
+                for name in names if not quiet else ():
+                    click.echo(f"Loaded image: {name}")
                 return
             loaded, lone_tags = run(load_from(archive))
             run(store_in_cluster(settings, [name for image in loaded for name in image.references]))

@@ -3,20 +3,17 @@
 In a lab, the selected host does the work as for its own user, and then the cluster stores the images too.
 """
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import replace
-from typing import BinaryIO
-
-import click
+from typing import Any, BinaryIO
 
 from pyswarm.cli import notices
 from pyswarm.cli.client.builds.build import Offered
 from pyswarm.cli.client.builds.registry_logins import find_callers_login
-from pyswarm.cli.client.builds.remote_build import RemoteBuilder
+from pyswarm.cli.client.builds.remote_build import RemoteBuilder, RemoteBuildResult
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.library.images.cluster_images import image_offers
 from pyswarm.cli.library.projects.building.dockerfile_reads import named_registries
-from pyswarm.cli.progress.build_display import BuildDisplay
 from pyswarm.cli.settings import Settings
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import SwarmError
@@ -48,21 +45,25 @@ async def store_in_cluster(settings: Settings, names: Sequence[str]) -> None:
 
 
 async def build_in_cluster(
-    settings: Settings, request: pb.BuildRequest, inputs: Offered, display: BuildDisplay
-) -> pb.BuildResult:
+    settings: Settings,
+    request: pb.BuildRequest,
+    inputs: Offered,
+    *,
+    on_progress: Callable[[pb.BuildOutput], None],
+    follow: Callable[[Coroutine[Any, Any, RemoteBuildResult]], Awaitable[RemoteBuildResult]],
+) -> RemoteBuildResult:
+    """`follow` awaits the build once the connection is open, and may draw its progress meanwhile."""
     settings.announce_context()
     async with connect(settings) as client:
         builder, registries = RemoteBuilder(settings, client), named_registries(request)
-        built = await display.follow(builder.build(request, inputs, display.update, registries=registries))
-    if display.mode != "quiet":
-        display.echo([f"built on {built.node_name} and stored in the cluster: {i.reference}" for i in built.images])
+        built = await follow(builder.build(request, inputs, on_progress, registries=registries))
     built.result.names[:] = [image.reference.partition("@")[0] for image in built.images]
-    return built.result
+    return built
 
 
-async def load_into_cluster(settings: Settings, archive: BinaryIO, *, quiet: bool) -> None:
+async def load_into_cluster(settings: Settings, archive: BinaryIO) -> list[str]:
+    """Return the names of the archive's images."""
     settings.announce_context()
     async with connect(settings) as client:
         images = await RemoteBuilder(settings, client).load(archive)
-    for image in images if not quiet else ():
-        click.echo(f"Loaded image: {image.reference.partition('@')[0]}")
+    return [image.reference.partition("@")[0] for image in images]
