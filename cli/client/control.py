@@ -17,7 +17,7 @@ from pyswarm.cli.transport.channel import open_local_channel
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.common import previous_release
 from pyswarm.common.concurrency.deferred_loop import ensure_event_loop
-from pyswarm.common.rules.tasks.log_search import HANDOVER_SECONDS
+from pyswarm.common.rpc.limits import LOG_HANDOVER_SECONDS
 from pyswarm.common.specs.content_policy import REFUSE_CHANGES, ContentPolicy
 from pyswarm.proto.codec.messages import R, check_understood, from_message, to_message
 from pyswarm.proto.errors import InvalidArgument, NotFound
@@ -129,7 +129,7 @@ class ControlClient:
 
     async def remove_node(self, node_id: str, *, force: bool) -> None:
         # A node that is still connected first hands over its logs.
-        seconds = CALL_TIMEOUT_SECONDS + (HANDOVER_SECONDS if force else 0.0)
+        seconds = CALL_TIMEOUT_SECONDS + (LOG_HANDOVER_SECONDS if force else 0.0)
         await self._stub.RemoveNode(pb.RemoveNodeRequest(id=node_id, force=force), timeout=seconds)
 
     # -- services and tasks

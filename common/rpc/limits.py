@@ -17,3 +17,7 @@ FLOW_CONTROL_OPTIONS: Final[tuple[tuple[str, Any], ...]] = (
 """A fixed flow control window for all streams. gRPC's BDP probing would send a ping for every message received, which
 was three quarters of an idle cluster's traffic.
 """
+
+
+LOG_HANDOVER_SECONDS: Final = 20.0
+"""How long a node that leaves or is removed may take to hand its logs to a manager. Both commands wait for it."""

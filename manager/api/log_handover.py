@@ -10,8 +10,8 @@ from msgspec.structs import replace
 from pyswarm.common.log import get_logger
 from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.common.rpc.identity import check_caller
+from pyswarm.common.rpc.limits import LOG_HANDOVER_SECONDS
 from pyswarm.common.rules.node_names import node_name
-from pyswarm.common.rules.tasks.log_search import HANDOVER_SECONDS
 from pyswarm.manager.api.logs import LogBroker
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.store.changes import Plan, Update
@@ -56,7 +56,7 @@ class LogHandover:
         try:
             with suppress(TimeoutError):  # the removal records that logs are lost
                 await asyncio.wait_for(request.has_begun.wait(), ANSWER_SECONDS)
-                await asyncio.wait_for(request.has_ended.wait(), HANDOVER_SECONDS)
+                await asyncio.wait_for(request.has_ended.wait(), LOG_HANDOVER_SECONDS)
         finally:
             self._requests.pop(node_id, None)
 

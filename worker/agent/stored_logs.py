@@ -12,8 +12,9 @@ from pyswarm.common import previous_release
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.log import get_logger
 from pyswarm.common.rpc.client import ManagerPool
+from pyswarm.common.rpc.limits import LOG_HANDOVER_SECONDS
 from pyswarm.common.rules.tasks.log_deduplication import with_chunks
-from pyswarm.common.rules.tasks.log_search import FOREIGN_LOG_PREFIX, HANDOVER_SECONDS, SEARCH_BEGUN, LineSelector
+from pyswarm.common.rules.tasks.log_search import FOREIGN_LOG_PREFIX, SEARCH_BEGUN, LineSelector
 from pyswarm.proto.errors import Reason, SwarmError
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.v1 import logs_pb2 as pb
@@ -71,7 +72,7 @@ class StoredLogs:
                 yield pb.HandOverLogsMessage(is_complete=not only_foreign)
 
         try:
-            seconds = _PASS_ON_SECONDS if only_foreign else HANDOVER_SECONDS
+            seconds = _PASS_ON_SECONDS if only_foreign else LOG_HANDOVER_SECONDS
             await LogBrokerStub(self._pool.channel()).HandOverLogs(messages(), timeout=seconds)
         except SwarmError as error:
             failures.append(error)

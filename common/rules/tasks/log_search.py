@@ -13,8 +13,6 @@ RETENTION_DAYS: Final = 7
 RETENTION_SECONDS: Final = RETENTION_DAYS * 24 * 3600.0
 """How long a node keeps the log of a task after it has removed the task's container."""
 
-HANDOVER_SECONDS: Final = 20.0
-"""How long a node that leaves or is removed may take to hand its logs to a manager. Both commands wait for it."""
 
 FOREIGN_LOG_PREFIX: Final = "from-"
 """Begins the name of each directory in a node's archive that another node has handed over."""
