@@ -123,6 +123,7 @@ async def read_logs(client: ControlClient, query: LogQuery) -> AsyncIterator[Log
 
     reader, origins, gaps = _Reader(client, query, subject), _Origins(client, subject.tasks), set[str]()
     options = _options(query, subject)
+    has_lines = False
     async for message in follow_logs(reader.open, options) if query.follow else reader.open(options):
         if message.HasField("source"):
             origins.add(message.source)
@@ -132,7 +133,14 @@ async def read_logs(client: ControlClient, query: LogQuery) -> AsyncIterator[Log
             gaps.add(message.gap.message)
             yield LogGap(message.gap.message)
         elif chunks := chunks_of(message):
+            has_lines = True
             yield LogBatch(await origins.of(message), chunks, message.details)
+
+    if query.release and not has_lines:
+        notices.note(
+            f"found no lines of tasks that release {query.release} has started; "
+            "`pyswarm stack history STACK` lists the releases"
+        )
 
 
 def _check_query(query: LogQuery) -> None:

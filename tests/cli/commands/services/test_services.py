@@ -571,6 +571,14 @@ def test_the_lines_of_managers_that_ignore_a_search_are_not_shown_as_hits(pyswar
         assert (result.status, result.out, "Upgrade all managers" in result.err) == (1, "", True)
 
 
+def test_a_release_without_lines_is_named(pyswarm: Any, web: Any) -> None:
+    from pyswarm.proto.v1.logs_pb2 import LogMessage
+
+    web.logs = [LogMessage(plan={})]
+    result = pyswarm.run("service", "logs", "--release=9", "web")
+    assert (result.status, result.out, "tasks that release 9 has started" in result.err) == (0, "", True)
+
+
 def test_logs_explain_why_rejected_tasks_have_none(pyswarm: Any, web: Any) -> None:
     web.add(*(a_task(f"r{n}", service="webservice0123456789", state=TaskState.REJECTED, err="no /x") for n in (1, 2)))
     result = pyswarm.run("service", "logs", "web")
