@@ -28,12 +28,14 @@ def backup(settings: Settings, target: str, dry_run: bool, detach: bool, name: s
     async def back_up() -> None:
         async with connect(settings) as client:
             plan = await plan_backup(client, name, target=target)
-            echo_warnings(plan.warnings)
             if dry_run:
+                echo_warnings(plan.warnings)
                 echo_prediction(plan.effect, plan.details)
                 return
 
             started = await plan.apply(client)
+            # The refusals follow at the end, as the error.
+            echo_warnings([warning for warning in plan.warnings if warning not in refusals_of(started)])
             for line in plan.details:
                 echo_stderr(escape_line(f"Backing up {line}"))
             if detach:

@@ -32,6 +32,7 @@ class Managers(routes_pb2_grpc.RoutesServicer, volumes_pb2_grpc.VolumesServicer)
     async def BackupStack(self, request: Any, context: Any) -> Any:
         self.writes += [] if request.dry_run else [request]
         sets = [{"volumes": [name], "operation_id": name} for name in ("shop_bad", "shop_good")]
+        sets.append({"volumes": ["shop_busy"], "error": "it is being moved"})
         return volumes_pb2.StackBackup(sets=sets, left_out=["volume shop_nfs has a driver"])
 
     async def GetVolumeOperation(self, request: Any, context: Any) -> Any:
@@ -79,3 +80,4 @@ def test_a_backup_that_lacks_a_volume_fails_and_reports_the_rest(pyswarm: Any) -
     assert (result.status, result.out.count("Backed up"), "shop_good" in result.out) == (1, 1, True)
     assert "the backup of shop_bad failed" in result.err
     assert "not backed up: volume shop_nfs" in result.err
+    assert result.err.count("cannot back up shop_busy") == 1
