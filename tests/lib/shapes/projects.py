@@ -8,21 +8,30 @@ from lib.specs.builders import a_revision, a_service
 from msgspec.structs import replace
 
 from pyswarm.common.rules.node_support.agent_features import HOST_FOLDERS
-from pyswarm.manager.api.access.checks import check_may_force_undo, check_may_manage_copies, check_may_write_volume
+from pyswarm.manager.api.access.checks import (
+    check_may_back_up,
+    check_may_force_undo,
+    check_may_manage_copies,
+    check_may_write_volume,
+)
+from pyswarm.manager.api.access.logs import with_access_times
 from pyswarm.manager.api.access.relay import check_kept_files_permitted
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.access.stack_locks import check_stack_locks
+from pyswarm.manager.api.explain.downtime import is_down_while_replaced
 from pyswarm.manager.api.explain.host_folders import found_folders, paths_to_survey
 from pyswarm.manager.api.explain.stacks import explain_stack
+from pyswarm.manager.core.dispatcher.assignments import AssignedTask, releases_of_new_tasks, stacks_of_new_tasks
+from pyswarm.manager.core.orchestrator.ended_files import version_before_release
 from pyswarm.manager.core.orchestrator.reconcile import reconcile
 from pyswarm.manager.core.orchestrator.stopping import reconcile_stopped
 from pyswarm.manager.core.scheduler.schedule import schedule
-from pyswarm.manager.store.changes import Update
+from pyswarm.manager.store.changes import Create, Plan, Update
 from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL, Service, VolumeHome
-from pyswarm.proto.model.releases import Baseline, FormerService, Stack, StackLock
-from pyswarm.proto.model.spec import ContainerSpec, Mount, ReplicatedMode, ServiceMode
+from pyswarm.proto.model.releases import Baseline, FormerService, ReleaseStatus, Rollout, Stack, StackLock
+from pyswarm.proto.model.spec import ContainerSpec, Mount, ReplicatedMode, ServiceMode, UpdateConfig
 from pyswarm.proto.model.states import MountType
-from pyswarm.proto.model.users import UserRole
+from pyswarm.proto.model.users import User, UserRole, UserSpec
 from pyswarm.proto.v1.needs_pb2 import PathQueryResult
 from pyswarm.proto.v1.runtime_pb2 import KeptFilesRequest
 
@@ -129,3 +138,41 @@ def _(size: int) -> Work:
     tasks = [task for service in services for task in replicas(service, 1)]
     snapshot = snapshot_of([stack], services, map(a_revision, services), nodes_for(size), tasks)
     return partial(explain_stack, snapshot, stack, now=NOW)
+
+
+@shape(check_may_back_up, "every service mounts the volume")
+def _(size: int) -> Work:
+    return partial(check_may_back_up, Rights(UserRole.OPERATOR), snapshot_of(_sharing(size)), "shop_dir")
+
+
+@shape(with_access_times, "a new user gets a stack of many services")
+def _(size: int) -> Work:
+    plan = Plan((Create(User("u1", spec=UserSpec(name="ada", role=UserRole.VIEWER, stacks=("shop",)))),))
+    return partial(with_access_times, snapshot_of(_sharing(size)), plan, now=NOW)
+
+
+@shape(is_down_while_replaced, "all of many replicas are replaced at once")
+def _(size: int) -> Work:
+    service, places = a_service("web", replicas=size), nodes_for(size)
+    service = replace(service, spec=replace(service.spec, update_config=UpdateConfig(parallelism=0)))
+    snapshot = snapshot_of([service, a_revision(service)], places, replicas(service, size, places))
+    return partial(is_down_while_replaced, snapshot, service)
+
+
+def _stack_in_release(services: Iterable[Service]) -> Stack:
+    baseline = Baseline(1, services=tuple(FormerService(service.spec.name, service.spec) for service in services))
+    return Stack("shop", history=(ReleaseStatus(2),), current=2, rollout=Rollout(2), baseline=baseline)
+
+
+@shape(releases_of_new_tasks, "a node gets a task of every service")
+def _(size: int) -> Work:
+    services = _sharing(size)
+    snapshot = snapshot_of(services, [_stack_in_release(services)])
+    tasks = [AssignedTask(task, a_revision(service)) for service in services for task in replicas(service, 1)]
+    return lambda: (releases_of_new_tasks(snapshot, tasks), stacks_of_new_tasks(snapshot, tasks))
+
+
+@shape(version_before_release, "the last service of a large release")
+def _(size: int) -> Work:
+    services = _sharing(size)
+    return partial(version_before_release, snapshot_of(services, [_stack_in_release(services)]), services[-1])
