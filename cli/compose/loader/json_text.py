@@ -94,9 +94,10 @@ class JsonParser:
 
     def _location(self, offset: int) -> FilePosition:
         """Offsets must not decrease, so that each line break is counted once."""
-        if line_breaks := self._text.count("\n", self._offset, offset):
+        passed = self._text[self._offset : offset]
+        if line_breaks := passed.count("\n"):
             self._line += line_breaks
-            self._line_start = self._text.rindex("\n", self._offset, offset) + 1
+            self._line_start = self._offset + passed.rindex("\n") + 1
         self._offset = offset
         return FilePosition(self._file, self._line, offset - self._line_start + 1)
 
