@@ -41,7 +41,7 @@ def test_a_service_waits_for_its_data_and_finds_it_again_when_recreated(cluster:
     host = cluster.lab.host(first.host)
     cluster.pyswarm("node", "update", "--availability", "drain", first.host)
     cluster.until(lambda: not cluster.running("db") and not cluster.containers(host), "the node to be drained")
-    host.run("pyswarm", "container", "prune", "-f")
+    host.run("sh", "-c", "pyswarm ps -aq | xargs -r pyswarm rm")
     assert "kept is kept: service db has its data in it" in host.run("pyswarm", "volume", "prune", "-a", "-f").stderr
     cluster.pyswarm("node", "update", "--availability", "active", first.host)
     cluster.until(lambda: has_new_replica(second), "the service to run after the drain")
@@ -63,6 +63,7 @@ def test_shared_volumes_follow_the_service_and_leave_no_mount(cluster: Cluster, 
     memory = "type=volume,source=shared-memory,target=/memory,volume-opt=type=tmpfs,volume-opt=device=tmpfs"
     mounts = ("--mount", volume, "--mount", memory)
     create = ("service", "create", "-d", "--name", "app", *mounts, "--constraint", "node.role==worker")
+    create += ("--failover", "always")  # by default, the only writer of a share waits for its silent node
     cluster.pyswarm(*create, "--stop-grace-period", "1s", "--entrypoint", "sh", cluster.web_image("1"), "-c", WRITES)
     cluster.until(lambda: len(cluster.running("app")) == 1, "the service to run")
     (first,) = cluster.running("app")

@@ -345,9 +345,6 @@ PARSERS: Final[Mapping[str, Parser]] = {
     "common/template/placeholders.py:expand_placeholders": lambda text: placeholders.expand_placeholders(
         text, {".Task.ID": "x"}
     ),
-    "common/template/placeholders.py:with_newer_field_checks": lambda text: placeholders.with_newer_field_checks(
-        f".Ordinal{text}".encode(errors="replace")
-    ),
     "common/values/network_address.py:is_public": is_public,
     "common/values/network_address.py:is_public_ipv4": is_public_ipv4,
     "common/values/network_address.py:is_remote_host_address": is_remote_host_address,

@@ -36,14 +36,17 @@ async def test_layers_logs_and_every_kind_of_local_volume_count(tmp_path: Path, 
             AsyncExitStack() as cleanup,
         ):
             cleanup.push_async_callback(TaskVolumes(host.root / "task-volumes").keep_only, ())
-            for stack in ("blog", "shop"):
+            # The managers name the anonymous volumes of a service that has only one replica.
+            for stack, replicas in (("blog", 2), ("shop", 1)):
                 mounts = (
-                    Mount(MountType.VOLUME, f"{stack}_data", "/named"),
+                    Mount(MountType.VOLUME, f"{stack}_data", "/named", single_node=True),
                     Mount(MountType.VOLUME, "", "/anonymous"),
                     Mount(MountType.TASK, "disk", "/task"),
                     Mount(MountType.TASK, "memory", "/memory", in_memory=True),
                 )
-                await worker.run_service(f"{stack}_web", script, mounts=mounts, layer_limit_bytes=16 * MIB)
+                await worker.run_service(
+                    f"{stack}_web", script, replicas=replicas, mounts=mounts, layer_limit_bytes=16 * MIB
+                )
             cluster.add_user("alice", UserRole.OPERATOR, stacks=("shop",), quota=Quota(disk_bytes=20 * MIB))
 
             await eventually(lambda: cluster.snapshot.named(User, "alice").exceeds_disk_quota)
