@@ -65,7 +65,8 @@ def database(request: pytest.FixtureRequest) -> Iterator[Database]:
 
 def test_rows_in_a_local_volume_survive_updates_a_drain_and_the_loss_of_their_node(database: Database):
     lab, rows, on_workers = database.cluster.lab, database.rows, ("--constraint", "node.role==worker")
-    assert "warning" not in database.create("source=pg", *on_workers).lower()
+    (warning,) = (line for line in database.create("source=pg", *on_workers).splitlines() if "Warning" in line)
+    assert f"port {PORT}/tcp is open to private addresses" in warning
     with rows.writing():
         rows.wait_for_rows("the start")
         home = database.node()
