@@ -14,7 +14,8 @@ NEED_WIREGUARD = ("tests/worker/network/datapath", "tests/worker/network/test_pa
 TRACES = """
     ip -brief link; ip rule; ip -6 rule; ip route show table all; ip -6 route show table all
     nft list ruleset; iptables-save; ip6tables-save; grep nsfs /proc/mounts; ss -Hlun
-    find /var/lib/pyswarm /run/pyswarm -name 'wireguard*' -o -name 'net*' -type f -o -name overlay"""
+    find /var/lib/pyswarm /run/pyswarm -path /var/lib/pyswarm/code -prune \\
+        -o '(' -name 'wireguard*' -o -name 'net*' -type f -o -name overlay ')' -print"""
 
 
 @pytest.fixture(scope="module")
