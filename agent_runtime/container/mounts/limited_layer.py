@@ -122,6 +122,8 @@ class LimitedLayer:
                 return
             # ext4 stops writing when the node's disk is full beneath it. Mounting it again replays its journal.
             self.unmount()
+            # The kernel frees an exited container's overlay late. Until then, a new mount would get the stopped ext4.
+            loop_device.wait_for_detach(self.image)
         if not path_exists(self.image):
             self._format()
         self.root.mkdir(mode=0o700, exist_ok=True)
@@ -197,6 +199,7 @@ class LimitedLayer:
     def _set_up(self) -> None:
         """Each step can be repeated, and `upper` appears last."""
         self.release_spare()
+        os.utime(self.root)  # makes ext4 stop writing if its journal is aborted, but reports no error
         os.utime(self.root)  # fails if ext4 has stopped writing
         for name in (*etc_files.NAMES, "docker"):
             with suppress(FileExistsError):

@@ -38,6 +38,16 @@ def attached(image: Path, *, discard: bool = False) -> Iterator[str]:
         yield path
 
 
+def wait_for_detach(image: Path) -> None:
+    """Return when the file's loop device has lost its last user, or after ten seconds."""
+    with FileIO(image) as file:
+        for _ in range(_ATTEMPTS):
+            with suppress_errno(errno.EAGAIN):
+                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                return
+            time.sleep(_RETRY_SECONDS)
+
+
 def _open_device(image: Path, *, discard: bool) -> FileIO:
     excluded = _without_discard if discard else set()
     with FileIO(image, "r+") as file:

@@ -5,7 +5,8 @@ import os
 import signal
 import subprocess
 import sys
-from collections.abc import AsyncIterator
+import threading
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
 import pytest
@@ -52,6 +53,26 @@ async def node(shared_host: RuntimeHost) -> AsyncIterator[RuntimeHost]:
     yield shared_host
     assert await shared_host.clear() == []
     await eventually(lambda: not loop_devices_of(shared_host.root))
+
+
+@pytest.fixture
+def aborted_layer(tmp_path: Path) -> Iterator[limited_layer.LimitedLayer]:
+    """A layer whose journal was aborted by a disk that has room again. Nothing has written to it since."""
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=8m", "disk", tmp_path], check=True)
+    record = ContainerRecord("c", pb.ContainerConfig(layer_limit_bytes=LIMIT), Created(0, "", (), {}))
+    layer = limited_layer.LimitedLayer(tmp_path, record)
+    try:
+        (tmp_path / "upper").mkdir()
+        layer.mount()
+        subprocess.run(["dd", "if=/dev/zero", f"of={tmp_path}/other"], capture_output=True, check=False)
+        for number in range(1000):  # more inodes than the part of the journal that has blocks on the disk can take
+            (layer.root / f"upper/{number}").touch()
+        assert subprocess.run(["sync", "--file-system", layer.root], capture_output=True, check=False).returncode
+        (tmp_path / "other").unlink()
+        yield layer
+    finally:
+        layer.unmount()
+        subprocess.run(["umount", "--lazy", tmp_path], check=True)
 
 
 @pytest.mark.parametrize("limit_bytes", [LIMIT, 100_000_001, 113 * MIB, 1 << 30, 100 << 30])
@@ -183,3 +204,20 @@ async def test_a_layer_recovers_from_a_full_disk_at_the_next_start(layer: Path) 
         finally:
             await host.remove("c", force=True)
             await asyncio.to_thread(subprocess.run, ["umount", "--lazy", disk], check=True)
+
+
+async def test_a_layer_recovers_before_any_write_has_failed(aborted_layer: limited_layer.LimitedLayer) -> None:
+    aborted_layer.mount()
+    assert (aborted_layer.root / "upper/note").write_text("written") == 7
+
+
+async def test_a_layer_recovers_once_its_last_container_has_let_go(aborted_layer: limited_layer.LimitedLayer) -> None:
+    with pytest.raises(OSError, match=r"Read-only|Input/output"):
+        (aborted_layer.root / "upper/note").touch()
+    release = threading.Timer(0.3, os.close, [os.open(aborted_layer.root, os.O_RDONLY)])
+    release.start()
+    try:
+        aborted_layer.mount()
+    finally:
+        release.join()
+    assert (aborted_layer.root / "upper/note").write_text("written") == 7
