@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.rules.releases import describe_hand_changes
+from pyswarm.manager.api.access.stack_locks import check_stack_locks
 from pyswarm.manager.core.operations.cluster_images import is_cluster_only
 from pyswarm.manager.core.releases.hand_changes import HISTORY_ENTRIES_MAX
 from pyswarm.manager.features.releases.progress_board import ProgressBoard
@@ -23,6 +24,7 @@ from pyswarm.proto.model.releases import ReleaseStatus
 from pyswarm.proto.model.spec import Mount, ReplicatedMode, ServiceMode, ServiceSpec
 from pyswarm.proto.model.states import MountType, UpdateState
 from pyswarm.proto.model.users import UserRole
+from pyswarm.proto.model.volumes import OperationKind, OperationVolume, VolumeOperation, VolumeOwner
 from pyswarm.proto.v1 import control_pb2, types_pb2
 from pyswarm.proto.v1 import releases_pb2 as pb
 
@@ -101,6 +103,22 @@ async def test_a_lock_refuses_every_interface_and_lets_only_its_holder_repair(ap
     api.act_as(OPERATOR)
     await releases_of(api).UnlockStack(pb.UnlockStackRequest(stack="shop"), None)
     await api.deploy("shop", fixed)
+
+
+async def test_only_the_holder_of_a_lock_may_replace_the_stacks_data(api: AccessApi) -> None:
+    await api.writer.write([Create(VolumeOwner("shop_data", stack="shop"))])
+    api.act_as(SHOP_OPERATOR)
+    await releases_of(api).LockStack(pb.LockStackRequest(stack="shop", reason="incident 7"), None)
+
+    def request(kind: OperationKind, volume: str, *, user: str) -> None:
+        operation = VolumeOperation("o", kind=kind, volumes=(OperationVolume(name=volume),))
+        check_stack_locks(api.store.view, [Create(operation)], user=user)
+
+    with pytest.raises(FailedPrecondition, match=r"locked by alice at .*: incident 7"):
+        request(OperationKind.RESTORE, "shop_data", user="root")
+    request(OperationKind.RESTORE, "shop_data", user="alice")
+    request(OperationKind.RESTORE, "blog_data", user="root")
+    request(OperationKind.BACKUP, "shop_data", user="root")
 
 
 async def test_a_viewers_diff_says_that_hidden_values_have_changed(api: AccessApi) -> None:
