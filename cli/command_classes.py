@@ -78,7 +78,7 @@ def without_separator(ctx: click.Context, param: click.Parameter, words: tuple[s
     Click leaves it in, because it stops parsing at the target. `run` does not use this callback: there, a `--` after
     the image is an argument of the entrypoint.
     """
-    if ctx.resilient_parsing or "--" not in words:
+    if ctx.resilient_parsing or not words:
         return words
     if words == ("--",):
         raise click.MissingParameter(ctx=ctx, param=param)

@@ -94,6 +94,11 @@ def test_a_wrong_name_gets_the_names_of_the_other_labs(home: Path) -> None:
     assert CliRunner().invoke(lab, ["ls"]).output == "Error: no such lab: lab\nChoose one with --name: mine.\n"
 
 
+def test_an_option_after_the_host_is_not_taken_for_the_command(home: Path) -> None:
+    result = CliRunner().invoke(lab, ["exec", "m1", "--name", "mine", "true"])
+    assert (result.exit_code, "put --name before" in result.output) == (2, True)
+
+
 def test_a_lab_of_root_asks_for_sudo(home: Path) -> None:
     Lab.create("lab", managers=1, workers=0, labs=home / "root")
     result = CliRunner().invoke(lab, ["kill", "m1"])
