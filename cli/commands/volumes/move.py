@@ -20,7 +20,7 @@ from pyswarm.proto.model.volumes import OperationPhase, VolumeOperation
     help=(
         "Move a volume and its tasks to another node. Volumes that they also mount move with it. A cluster volume "
         "is copied while its tasks run, and they stop only for the last changes. A local volume's tasks are stopped "
-        "for the whole copy, and its old data is kept until `volume discard`."
+        "for the whole copy, and its old data is kept until `data rm`."
     ),
 )
 @click.option(

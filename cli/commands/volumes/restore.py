@@ -39,7 +39,7 @@ from pyswarm.proto.model.volumes import VolumeOperation
     help=(
         "Restore a volume from a backup, snapshot or saved copy. ID is an id or a label from `volume history` "
         "(default: the latest backup). Volumes that tasks mount together are restored together, from the same "
-        "moment. The data that is replaced is kept until `volume discard`."
+        "moment. The data that is replaced is kept until `data rm`."
     ),
 )
 @click.option("--as", "new_name", metavar="NAME", help="Restore into a new volume, and leave this one as it is")

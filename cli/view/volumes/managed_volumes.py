@@ -108,7 +108,7 @@ def select_volume(reports: Sequence[VolumeReport], name: str, *, node: str) -> V
             f"the managers have no record of backups or saved copies of a volume {name}",
             remedy=f"If it was removed, its backups remain: `pyswarm volume target browse TARGET {name}` lists them, "
             f"and `pyswarm volume target restore TARGET {name}` restores the latest. Otherwise check the name with "
-            "`pyswarm volume ls --nodes`.",
+            "`pyswarm volume ls --nodes`. Without a backup target (`pyswarm volume target ls`), nothing is backed up.",
         )
     nodes = ", ".join(f"{report.node} ({report.volume.node_id})" for report in matching or by_name)
     if not matching:
