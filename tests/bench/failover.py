@@ -1,6 +1,6 @@
 """Benchmark cluster failover, and check that a blip moves no task, on a lab of three managers and three workers.
 
-    python tests/bench/failover.py [--kills 10] [--blips 20] [--cuts 20]
+    python tests/bench/failover.py [--kills 10] [--blips 20] [--cuts 20] [--alarm-minutes 0]
 
 - leader: its manager is SIGKILLed while clients write through all three. Measures the time until another manager
   acknowledges a write that was sent after the kill. No task may move: the leader's own node stays up.
@@ -10,6 +10,7 @@
   tasks that move. A try is one blip of one worker.
 - visitors: requests through a route, a published port and a virtual IP while a node loses power, on a lab of its own.
   `--kills 0` measures only this.
+- false alarms: how often a node avoids a live peer that is 100 ms away. Runs only with `--alarm-minutes`.
 
 Prints tables, and as its last line one JSON object.
 """
@@ -29,6 +30,7 @@ from typing import TypeVar
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
+import failover_alarms
 import failover_visitors
 from lib.labs.cluster import daemon_pid
 from lib.labs.startup import formed_lab
@@ -270,11 +272,14 @@ def main() -> None:
     options.add_argument("--kills", type=int, default=10, help="of the leader, and of a worker (10)")
     options.add_argument("--blips", type=int, default=20, help="tries, rounded up to whole rounds of workers (20)")
     options.add_argument("--cuts", type=int, default=20, help="power cuts under visitors' requests (20)")
+    options.add_argument("--alarm-minutes", type=float, default=0, help="how long to count false alarms (0)")
     options.add_argument("--network", action="store_true", help="put the service on an overlay network")
     chosen = options.parse_args()
     if os.geteuid() != 0:
         raise SystemExit("failover: needs root: the lab makes namespaces, mounts and cgroups")
     figures = failover_visitors.measure(chosen.cuts) if chosen.cuts else {}
+    if chosen.alarm_minutes:
+        figures |= failover_alarms.measure(chosen.alarm_minutes)
     if chosen.kills:
         with formed_lab(managers=3, workers=3) as lab:
             figures |= asyncio.run(measure(lab, chosen.kills, chosen.blips, has_network=chosen.network))

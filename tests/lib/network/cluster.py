@@ -114,15 +114,15 @@ class ClusterNode:
 class NetworkCluster:
     """`outside` is a machine on the same switch that is not a node."""
 
-    def __init__(self, directory: Path, size: int) -> None:
+    def __init__(self, directory: Path, size: int, *, has_short_intervals: bool = True) -> None:
         self.directory = directory
         with ExitStack() as self.stack:
             patch = self.stack.enter_context(pytest.MonkeyPatch.context())
             for method in ("ensure_started", "withdraw"):
                 patch.setattr(ServerActivation, method, lambda _: asyncio.sleep(0))  # no pyswarmd starts a DNS server
-            for module, name in _INTERVALS:
+            for module, name in _INTERVALS if has_short_intervals else ():
                 patch.setattr(module, name, _INTERVAL_SECONDS)
-            self._switch = Switch(self.namespace("switch").path)
+            self.switch = Switch(self.namespace("switch").path)
             self.outside = self.host(200)
             self.nodes = [ClusterNode(self, n, self.host(n), DataPath(f"10.9.0.{n}", 1500)) for n in range(1, size + 1)]
             self._cleanup = self.stack.pop_all()
@@ -133,7 +133,7 @@ class NetworkCluster:
 
     def host(self, number: int) -> Box:
         host = self.namespace(f"host{number}")
-        self._switch.join(host.path, "uplink", number, {f"10.9.0.{number}": 24, f"fd09::{number}": 64})
+        self.switch.join(host.path, "uplink", number, {f"10.9.0.{number}": 24, f"fd09::{number}": 64})
         return host
 
     def announce(self, network: NetworkViewUpdate, mesh: MeshViewUpdate, *, only: int = 0, **role: Any) -> None:
