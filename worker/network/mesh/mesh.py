@@ -78,6 +78,7 @@ class Mesh:
         self._needs_resync = False
         self._reached: frozenset[int] | None = None
         self._unreachable: frozenset[int] = frozenset()
+        self._proxy_ports: frozenset[Port] = frozenset()
 
     def converge(self, views: Views) -> None:
         """Do a full resync with `views`, without interrupting traffic."""
@@ -93,6 +94,7 @@ class Mesh:
             if self._reached is not None:
                 state.set_reached(self._reached)
             state.set_unreachable(self._unreachable)
+            state.set_proxy_ports(self._proxy_ports)
             tables = dumps.tables()
             exists = self._device.exists() or any(table in tables for table in rules.BALANCING_TABLES)
             if self._data_path.address and 0 < views.place.number <= NUMBER_MAX:
@@ -128,6 +130,13 @@ class Mesh:
                 state.set_local_tasks(port, count)
 
         self._update_slots(change, "failed to update this node's task counts in the routing mesh")
+
+    def set_proxy_ports(self, ports: frozenset[Port]) -> None:
+        """Set the ports of this node's proxy tasks, which are preferred to other nodes'. A failure is only logged."""
+        if ports != self._proxy_ports:
+            self._proxy_ports = ports
+            message = "failed to update the ports of this node's proxy in the routing mesh"
+            self._update_slots(lambda state: state.set_proxy_ports(ports), message)
 
     def set_reached(self, reached: frozenset[int]) -> None:
         """Set the peers that answer through the tunnel; until the first call, all do. A failure is only logged."""

@@ -3,7 +3,8 @@
 Task counts for other nodes come from the managers. A local task is counted while its ports are open. A port that this
 node serves itself is forwarded only to peers that are known to be reachable, so that a firewall that blocks the tunnel
 cannot break connections that could be served locally. A peer that is known to be unreachable is skipped for every port
-that another node serves. A node that uses Docker Engine is not a peer, but its shares follow the same rules.
+that another node serves. The ports of a local proxy are not forwarded at all. A node that uses Docker Engine is not a
+peer, but its shares follow the same rules.
 """
 
 from collections import Counter
@@ -70,6 +71,7 @@ class MeshState:
         self._holders: dict[tuple[str, int], set[int]] = {}
         """The nodes with a share, keyed by protocol and port."""
         self._unreachable: frozenset[int] = frozenset()
+        self._proxy_ports: frozenset[Port] = frozenset()
         self._reachable_holders: dict[Port, set[int]] = {}
         """The other nodes that have tasks for a port and are not unreachable; never an empty set."""
 
@@ -125,8 +127,19 @@ class MeshState:
         previous = self.slots.tasks(port, self.place.number)
         self.slots.put(port, self.place.number, tasks)
         if bool(previous) != bool(tasks):
-            for node in sorted(filter(self._is_unverified, self._holders.get((port.protocol, port.number), ()))):
+            holders = self._holders.get((port.protocol, port.number), ())
+            for node in sorted(node for node in holders if self._prefers_local_tasks(port, node)):
                 self._update_slots(port.protocol, port.number, node, _empty_diff())
+
+    def set_proxy_ports(self, ports: frozenset[Port]) -> None:
+        """Keep new connections to these ports on this node while it has a task for them.
+
+        A request that went to another node's proxy could wait for a dead node twice: there, and behind that proxy.
+        """
+        before, self._proxy_ports = self._proxy_ports, ports
+        for protocol, number in sorted({(port.protocol, port.number) for port in before ^ ports}):
+            for node in sorted(self._holders.get((protocol, number), ())):
+                self._update_slots(protocol, number, node, _empty_diff())
 
     def set_reached(self, reached: frozenset[int]) -> None:
         """Record which peers answer through the tunnel. This affects only new connections."""
@@ -147,7 +160,7 @@ class MeshState:
         """Leave exactly these ports to the host's processes; return those for which that changed."""
         ports = {Port(family, *key) for key in listening_ports for family in self._families}
         ports.update([port for port in self.slots.loopback_ports() if port.unbound in ports])
-        self._host_ports = frozenset(filter(self.slots.has_others, ports))
+        self._host_ports = frozenset(filter(self._is_served_elsewhere, ports))
         return self.slots.exclude(self._host_ports)
 
     def is_stale(self, port: Port, node: int, *, is_connected: bool) -> bool:
@@ -282,7 +295,14 @@ class MeshState:
     def _is_skipped(self, port: Port, node: int) -> bool:
         if node in self._unreachable and port in self._reachable_holders:
             return True
-        return self._is_unverified(node) and self.slots.tasks(port, self.place.number) > 0
+        return self._prefers_local_tasks(port, node) and self.slots.tasks(port, self.place.number) > 0
+
+    def _prefers_local_tasks(self, port: Port, node: int) -> bool:
+        return port in self._proxy_ports or self._is_unverified(node)
+
+    def _is_served_elsewhere(self, port: Port) -> bool:
+        """Skipped nodes count too, because they get their slots back as soon as the last local task closes the port."""
+        return self.slots.has_others(port) or port in self._reachable_holders
 
     def _is_unverified(self, node: int) -> bool:
         return node in self._unreachable or (self._reached is not None and node not in self._reached)

@@ -134,6 +134,7 @@ class HostSide:
         self._local_bridges: LocalBridges | None = None
         self._private_ports = PrivatePorts()
         self._opened: dict[str, PortTargets] = {}
+        self._proxy_tasks: set[str] = set()
         self._data_address = settings.data_path.address
         self._last_opened: dict[str, PortTargets] = {}
         """Kept until the task is detached, because connections to it outlast its open ports."""
@@ -179,6 +180,8 @@ class HostSide:
         if has_ipv6:
             self._ensure_ipv6_gateway()
         self._last_opened = dict(self._opened)
+        self._proxy_tasks = {task_id for task_id in self._opened if members[task_id].options.is_proxy}
+        self._update_proxy_ports()
         isolated = {task_id: rules for task_id, member in members.items() if (rules := member.isolation(task_id))}
         set_members = {task_id: members[task_id].set_members(targets) for task_id, targets in self._opened.items()}
         self._rules.start(_NO_PORTS.union(*self._opened.values()), isolated, set_members, has_ipv6=has_ipv6)
@@ -227,9 +230,12 @@ class HostSide:
             self.bridge.veths.enable_nat64(host_link(task_id))
         if self._private_ports.set_task(task_id, ports):
             self._restrict_ports()
+        if member.options.is_proxy:
+            self._proxy_tasks.add(task_id)
         self._set_targets(task_id, desired, member.set_members(desired))
 
     def close_ports(self, task_id: str) -> None:
+        self._proxy_tasks.discard(task_id)
         self._set_targets(task_id, _NO_PORTS, frozenset())
         if self._private_ports.set_task(task_id, ()):
             self._restrict_ports()
@@ -264,6 +270,7 @@ class HostSide:
         removed, added = previous - desired, desired - previous
         if not removed and not added:
             return
+        self._update_proxy_ports()
         targets = self._rules.open_ports.targets
         # The mesh stops routing connections to this node before a port is closed, and starts only once it is open.
         remaining = {port: len(targets(port)) for port, _ in removed}
@@ -273,6 +280,10 @@ class HostSide:
         self._rules.change_ports(task_id, removed=removed, added=added, set_members=set_members)
         self.mesh.set_local_tasks({port: len(targets(port)) for port, _ in added})
         self._flush_stale_flows({port for port, _ in removed | added})
+
+    def _update_proxy_ports(self) -> None:
+        opened_by_proxies = (self._opened.get(task_id, _NO_PORTS) for task_id in self._proxy_tasks)
+        self.mesh.set_proxy_ports(frozenset(port for targets in opened_by_proxies for port, _ in targets))
 
     def set_metadata_grants(self, grants: Collection[MetadataGrant]) -> None:
         self._firewall.set_metadata_grants(grants)

@@ -213,6 +213,29 @@ def test_the_proxy_sees_the_same_client_address_wherever_it_runs(mesh: Machines,
                 assert {ask(caller, address, 443)[1] for caller in (node.path, container)} == {node.address}
 
 
+def test_a_node_prefers_its_own_proxy_while_that_has_its_ports_open(mesh: Machines):
+    first, second, *_ = mesh.nodes
+    options = AttachOptions(blocks_icc=True, has_ipv6=True, is_proxy=True)
+
+    def answering_proxies() -> set[str]:
+        return {ask(mesh.client, address, 443)[0] for address in (first.address, first.address6) * 10}
+
+    second.run_task("remote", both(443), options)
+    mesh.send_update(*shares(443, 2))
+    with connect(mesh.client, first.address, 443)[0] as earlier_connection:
+        first.run_task("old", both(443), options)
+        assert answering_proxies() == {"old"}
+        assert echoes(earlier_connection)
+
+    first.run_task("new", both(443), options)
+    first.publish("old", ())
+    assert answering_proxies() == {"new"}
+    first.restart(publishes_ipv6=True)
+    assert answering_proxies() == {"new"}
+    first.publish("new", ())
+    assert answering_proxies() == {"remote"}
+
+
 def test_a_running_proxy_gets_ipv6_without_losing_connections(mesh: Machines):
     first = mesh.nodes[0]
     first.run_task("proxy", both(443), ISOLATED)

@@ -87,6 +87,36 @@ def test_a_port_that_is_served_here_is_forwarded_only_to_peers_that_are_reached(
     assert entry.state.is_stale(port, 2, is_connected=False)
 
 
+def test_the_port_of_a_local_proxy_is_forwarded_only_while_no_local_task_has_it():
+    entry, port = EntryNode(), Port(IPV4, "tcp", 80)
+
+    def targets() -> list[int]:
+        return sorted(entry.tables.run(entry.state.slots.script()).targets(80))
+
+    entry.tables.run(entry.apply(MeshViewUpdate(True, (Share("tcp", 80, 2, 1),), (peer(2), peer(3)))))
+    entry.state.set_proxy_ports(frozenset({port}))
+    assert targets() == [2]
+    entry.state.set_local_tasks(port, 1)
+    entry.tables.run(entry.apply(MeshViewUpdate(shares=(Share("tcp", 80, 3, 1),))))
+    assert targets() == [], "its own rules alone"
+    assert not entry.state.is_stale(port, 2, is_connected=False), "what goes there already stays"
+    entry.state.set_local_tasks(port, 0)
+    assert targets() == [2, 3]
+    entry.state.set_local_tasks(port, 1)
+    entry.state.set_proxy_ports(frozenset())
+    assert targets() == [OWN, 2, 3]
+
+
+def test_a_host_process_keeps_its_port_when_the_local_proxy_closes_it():
+    entry, port = EntryNode(), Port(IPV4, "tcp", 80)
+    entry.state.set_proxy_ports(frozenset({port}))
+    entry.state.set_local_tasks(port, 1)
+    entry.apply(MeshViewUpdate(True, (Share("tcp", 80, 2, 1),), (peer(2),)))
+    entry.state.exclude({("tcp", 80)})
+    entry.state.set_local_tasks(port, 0)
+    assert not entry.state.slots.is_balanced(port)
+
+
 _PORTS, _NODES = st.integers(80, 82), st.integers(1, 4)
 _STEPS = st.tuples(
     st.builds(
