@@ -1,7 +1,7 @@
 """conntrack over netlink: list tracked connections and delete single entries.
 
 The packet filter load-balances only the first packet of a flow; all others follow its conntrack entry, which lasts as
-long as the sender never pauses for 30 seconds. Callers decide which entries are stale. For each query the kernel
+long as the flow is never idle for its timeout. Callers decide which entries are stale. For each query the kernel
 walks its whole table, which all namespaces share, and returns only the matches. TCP connections that both ends have
 closed are omitted. Formats: linux/netfilter/nfnetlink.h, linux/netfilter/nfnetlink_conntrack.h.
 """

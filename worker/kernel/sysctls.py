@@ -9,11 +9,19 @@ from pathlib import Path
 
 from pyswarm.proto.errors import FailedPrecondition
 
+UDP_FLOW_SECONDS = 300
+"""How long an idle UDP flow keeps its translation, as RFC 4787 recommends. Linux's default is 30 or 120 s.
+
+Afterwards, a server that calls its client back would no longer come from the address that the client called.
+"""
+
 CONNTRACK_SYSCTLS = {
     "netfilter/nf_conntrack_tcp_timeout_established": 5 * 24 * 3600,
     "netfilter/nf_conntrack_tcp_timeout_close_wait": 3600,
     # Otherwise an out-of-window packet is not translated back, and its receiver resets the connection.
     "netfilter/nf_conntrack_tcp_be_liberal": 1,
+    "netfilter/nf_conntrack_udp_timeout": UDP_FLOW_SECONDS,
+    "netfilter/nf_conntrack_udp_timeout_stream": UDP_FLOW_SECONDS,
 }
 """For every namespace that translates containers' connections: the overlay's, and those with a port map."""
 

@@ -11,13 +11,13 @@ from typing import Any, Final
 from pyswarm.common.log import get_logger
 from pyswarm.common.values.ports import LOOPBACK
 from pyswarm.deploy.lab.uplink.ports import Port, Target
+from pyswarm.worker.kernel.sysctls import UDP_FLOW_SECONDS
 from pyswarm.worker.tcp_relay import copy_both_ways, reset_on_close
 
 log = get_logger(__name__)
 
 CONNECT_SECONDS: Final = 1.0
 """A host answers within milliseconds, unless it is cut off, or has chosen a task on a host that is."""
-UDP_IDLE_SECONDS: Final = 30.0
 UDP_FLOWS_MAX: Final = 4096
 _ACCEPT_RETRY_SECONDS: Final = 1.0
 _DATAGRAM_BYTES: Final = 65535
@@ -111,7 +111,7 @@ class PortRelay:
     async def _relay_replies(self, upstream: socket.socket, client: Any) -> None:
         with suppress(OSError):  # the flow is idle or was refused; the next datagram opens a new one
             while True:
-                async with asyncio.timeout(UDP_IDLE_SECONDS):
+                async with asyncio.timeout(UDP_FLOW_SECONDS):
                     reply = await asyncio.get_running_loop().sock_recv(upstream, _DATAGRAM_BYTES)
                 self._listener.sendto(reply, client)
                 await asyncio.sleep(0)

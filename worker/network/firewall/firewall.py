@@ -157,9 +157,21 @@ class Firewall:
         if old is None or not self._update_sets(old, new):
             for script in scripts.replacement(TABLE, lambda name: rules.table(name, policy, new), dumps.tables()):
                 self._filter.run(script)
+            self._add_udp_timeout()
             self._filter.run_each(scripts.removal_with_shadows([_PREVIOUS_CLOUD_TABLE], dumps.tables()))
             self._rule_counts = dumps.RuleCounts([TABLE])
         self._members = new
+
+    def _add_udp_timeout(self) -> None:
+        """This is a transaction of its own, because a node works without it and some kernels lack the option."""
+        try:
+            self._filter.run(rules.udp_timeout_script(TABLE))
+        except Internal as error:
+            log.warning(
+                "idle UDP flows to published ports expire after 30 s: the kernel may lack NF_CONNTRACK_TIMEOUT",
+                remedy="Raise the sysctls net.netfilter.nf_conntrack_udp_timeout and nf_conntrack_udp_timeout_stream.",
+                reason=str(error),
+            )
 
     def _desired_members(self) -> Members:
         if not self._bound_ports:

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from pyswarm.worker.kernel.rtnetlink import Address, Link
 from pyswarm.worker.kernel.scripts import Table, elements, table_definition
+from pyswarm.worker.kernel.sysctls import UDP_FLOW_SECONDS
 from pyswarm.worker.network.firewall.metadata import request_matches
 from pyswarm.worker.network.firewall.private_ports import PrivateAccess
 from pyswarm.worker.network.host.ipam import SUBNET6, gateway_of
@@ -163,6 +164,24 @@ def table(name: Table, policy: Policy, members: Members) -> str:
         ],
     }
     return table_definition(name, blocks) + update(name, old=Members(), new=members)
+
+
+def udp_timeout_script(name: Table) -> str:
+    """Return a script that makes the table lengthen the timeout of UDP flows to published ports.
+
+    The sysctls would do that for the host's own flows too. The chain runs once for each flow, before any source NAT.
+    """
+    timeouts = f"unreplied: {UDP_FLOW_SECONDS}, replied: {UDP_FLOW_SECONDS}"
+    set_timeout = 'meta l4proto udp ct status dnat ct timeout set "udp_flows"'
+    blocks = {
+        "ct timeout udp_flows": [f"protocol udp; policy = {{ {timeouts} }};"],
+        "chain new_udp_flows": [
+            "type nat hook postrouting priority 90; policy accept;",
+            f'oifname {{ "{BRIDGE}", "{MESH}" }} {set_timeout}',
+            f"oifgroup {LOCAL_BRIDGE_GROUP} {set_timeout}",
+        ],
+    }
+    return table_definition(name, blocks)
 
 
 def update(name: Table, *, old: Members, new: Members) -> str:

@@ -189,16 +189,15 @@ def test_large_responses_arrive_when_a_peers_uplink_has_a_smaller_mtu(topology: 
 @pytest.mark.parametrize(
     ("setting", "value"),
     [
-        pytest.param("timeout_established", 432_000, id="idle connections live for five days"),
-        pytest.param("timeout_close_wait", 3600, id="half-closed ones for an hour"),
-        pytest.param("be_liberal", 1, id="a packet outside of the window resets none"),
+        pytest.param("tcp_timeout_established", 432_000, id="idle connections live for five days"),
+        pytest.param("tcp_timeout_close_wait", 3600, id="half-closed ones for an hour"),
+        pytest.param("tcp_be_liberal", 1, id="a packet outside of the window resets none"),
+        pytest.param("udp_timeout", 300, id="a UDP server can call back for five minutes"),
+        pytest.param("udp_timeout_stream", 300, id="also after a longer exchange"),
     ],
 )
 def test_connections_through_a_virtual_ip_are_not_cut_short(topology: Topology, setting: str, value: int) -> None:
-    assert (
-        int(topology.nodes[1].router.run(Path(f"/proc/sys/net/netfilter/nf_conntrack_tcp_{setting}").read_text))
-        == value
-    )
+    assert int(topology.nodes[1].router.run(Path(f"/proc/sys/net/netfilter/nf_conntrack_{setting}").read_text)) == value
 
 
 def seconds_left(sock: socket.socket, port: int) -> int:
