@@ -41,6 +41,12 @@ _REWRITE_BYTES: Final = 6 * 1024
 _BUFFER_BYTES: Final = 71 * 1024 + _REWRITE_BYTES
 """Holds 64 KiB of headers, and 8 bytes of HAProxy's own for each."""
 
+_POOL_CACHE_BYTES: Final = 32 * _BUFFER_BYTES
+"""Each thread's cache of free objects. The default holds 32 buffers of the default size, but only six of these.
+
+A few concurrent requests would then evict all other objects too, and each request would allocate them again.
+"""
+
 _HEADERS_MAX: Final = 1024
 
 _DEFAULT_SPEC: Final = ProxySpec()
@@ -133,6 +139,9 @@ global
     tune.bufsize {_BUFFER_BYTES}
     tune.maxrewrite {_REWRITE_BYTES}
     tune.http.maxhdr {_HEADERS_MAX}
+    .if version_atleast(3.0)
+    tune.memory.hot-size {_POOL_CACHE_BYTES}
+    .endif
     crt-base {FILES_DIRECTORY}
     ssl-load-extra-files none
     ssl-default-bind-options ssl-min-ver TLSv1.2
