@@ -6,8 +6,9 @@ from pyswarm.cli.client.control import connect
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.following import TerminalProgress, background_wait, run_and_follow
+from pyswarm.cli.commands.stacks.changes import echo_changes
 from pyswarm.cli.commands.stacks.options import input_options, prune_option, resolve_image_option, secrets_option
-from pyswarm.cli.commands.stacks.plan import echo_changes, echo_plan
+from pyswarm.cli.commands.stacks.plan import echo_plan
 from pyswarm.cli.compose import merged_text, tree_text
 from pyswarm.cli.flags.service_options import registry_auth_option
 from pyswarm.cli.flags.waiting import wait_options

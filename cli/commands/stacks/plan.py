@@ -1,29 +1,20 @@
 """`pyswarm stack plan`."""
 
-import json
-from collections.abc import Sequence
-
 import click
-from google.protobuf.json_format import MessageToDict
 
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.run import run_with
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands import pass_settings
-from pyswarm.cli.commands.shared import echo_warnings
+from pyswarm.cli.commands.stacks.changes import echo_stack_plan
 from pyswarm.cli.commands.stacks.options import input_options, prune_option, resolve_image_option, secrets_option
 from pyswarm.cli.library.stacks.deploy import plan_stack
 from pyswarm.cli.library.stacks.inputs import Inputs
-from pyswarm.cli.library.stacks.releases import plan_warnings
 from pyswarm.cli.library.stacks.request import (
     StackRequest,
     read_request,
 )
-from pyswarm.cli.records import StackChange
 from pyswarm.cli.settings import Settings
-from pyswarm.cli.view.services.stack_changes import change_lines
-from pyswarm.cli.view.services.stack_plan import plan_text
-from pyswarm.proto.v1 import control_pb2 as pb
 
 
 @click.command(
@@ -57,16 +48,3 @@ def echo_plan(settings: Settings, request: StackRequest, *, prune: bool, resolve
         connect(settings), lambda client: plan_stack(settings, client, request, prune=prune, resolve=resolve)
     )
     echo_stack_plan(planned, format_=format_)
-
-
-def echo_stack_plan(stack_plan: pb.StackPlan, *, format_: str = "") -> None:
-    echo_warnings(plan_warnings(stack_plan))
-    if format_ == "json":
-        click.echo(json.dumps(MessageToDict(stack_plan, preserving_proto_field_name=True), ensure_ascii=False))
-    else:
-        click.echo(plan_text(stack_plan))
-
-
-def echo_changes(changes: Sequence[StackChange]) -> None:
-    for line in change_lines(changes):
-        click.echo(line)

@@ -1,4 +1,4 @@
-"""The commands for a stack's releases: `history`, `diff`, `rollback`, `promote`, `wait`, `abort`, `lock`, `unlock`."""
+"""The commands that act on a stack's releases: `rollback`, `promote`, `wait`, `abort`, `lock`, `unlock`."""
 
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -14,8 +14,8 @@ from pyswarm.cli.commands import pass_settings
 from pyswarm.cli.commands.confirmation import confirm, yes_option
 from pyswarm.cli.commands.following import TerminalProgress, background_wait, run_and_follow
 from pyswarm.cli.commands.hand_changes import confirm_overwriting
-from pyswarm.cli.commands.shared import echo_list, echo_stderr, format_option, quiet_option
-from pyswarm.cli.commands.stacks.plan import echo_changes, echo_stack_plan
+from pyswarm.cli.commands.stacks.changes import echo_changes, echo_stack_plan
+from pyswarm.cli.commands.stacks.history import RELEASE_NUMBER
 from pyswarm.cli.flags.waiting import wait_options, wait_timeout_option
 from pyswarm.cli.library.stacks import releases
 from pyswarm.cli.library.stacks.data_rollback import plan_data_rollback
@@ -23,55 +23,17 @@ from pyswarm.cli.library.volumes.kept_warnings import warning_about_kept_files
 from pyswarm.cli.library.waits.releases import follow_release, release_number, wait_for_end
 from pyswarm.cli.records import StackResult
 from pyswarm.cli.settings import Settings
-from pyswarm.cli.view.services.releases import RELEASE_COLUMNS, diff_lines, release_row
-from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.printable import escape_line
-from pyswarm.common.rules.releases import describe_hand_changes, describe_lock, describe_release
-
-_NUMBER = click.IntRange(min=1, max=2**63 - 1)
+from pyswarm.common.rules.releases import describe_release
 
 _dry_run_option = click.option("--dry-run", is_flag=True, help="Show the plan, and change nothing")
 _quiet_option = click.option("-q", "--quiet", is_flag=True, help="Suppress progress output")
 
 
-@click.command(cls=Command, help="List a stack's releases. A star marks the current one.")
-@format_option
-@quiet_option
-@click.argument("name", metavar="STACK")
-@pass_settings
-def history(settings: Settings, format_: str, quiet: bool, name: str) -> None:
-    stack = query_with(connect(settings), lambda client: client.releases.history(name))
-    now = SYSTEM_CLOCK.now()
-    rows = [release_row(each, is_current=each.number == stack.current, now=now) for each in reversed(stack.releases)]
-    echo_list(rows, RELEASE_COLUMNS, format_=format_, quiet=quiet, id_key="Number")
-
-    if format_ or quiet:
-        return
-    if changes := list(describe_hand_changes(stack.changed_services)):
-        click.echo("\n".join(("", "Changed by hand since:", *(escape_line(f"  {line}") for line in changes))))
-    if stack.lock is not None:
-        click.echo("\n" + escape_line(f"The {describe_lock(name, stack.lock)}"))
-
-
-@click.command(
-    cls=Command,
-    help="Compare two releases, or one with what runs. OLD is the current release by default. Secrets and the values "
-    "of variables are not shown.",
-)
-@click.argument("name", metavar="STACK")
-@click.argument("old", metavar="[OLD]", type=_NUMBER, required=False)
-@click.argument("new", metavar="[NEW]", type=_NUMBER, required=False)
-@pass_settings
-def diff(settings: Settings, name: str, old: int | None, new: int | None) -> None:
-    objects = query_with(connect(settings), lambda client: client.releases.diff(name, old or 0, new or 0))
-    for each in objects:
-        click.echo("\n".join(diff_lines(each.kind, each.name, each.action, each.differences)))
-    if not objects:
-        echo_stderr("No differences.")
-
-
 @click.command(cls=Command, help="Return a stack to an earlier release. Runs no one-time step, and waits for the rest.")
-@click.option("--to", type=_NUMBER, metavar="RELEASE", help="Its number (default: the last other one that worked)")
+@click.option(
+    "--to", type=RELEASE_NUMBER, metavar="RELEASE", help="Its number (default: the last other one that worked)"
+)
 @click.option(
     "--with-data",
     is_flag=True,
@@ -141,7 +103,9 @@ def _roll_back(
     help="Deploy the images of one stack's release to another. The target keeps its own settings. As with `up`, "
     "one-time steps run first, and a failure is undone.",
 )
-@click.option("--release", type=_NUMBER, metavar="RELEASE", help="The source's release (default: its current one)")
+@click.option(
+    "--release", type=RELEASE_NUMBER, metavar="RELEASE", help="The source's release (default: its current one)"
+)
 @_dry_run_option
 @yes_option
 @wait_options("the services are up")
@@ -177,7 +141,7 @@ def promote(
 @wait_timeout_option
 @_quiet_option
 @click.argument("name", metavar="STACK")
-@click.argument("number", metavar="[RELEASE]", type=_NUMBER, required=False)
+@click.argument("number", metavar="[RELEASE]", type=RELEASE_NUMBER, required=False)
 @pass_settings
 def wait(settings: Settings, quiet: bool, name: str, number: int | None) -> None:
     async def follow() -> None:
@@ -199,7 +163,7 @@ def wait(settings: Settings, quiet: bool, name: str, number: int | None) -> None
 @wait_options("it is undone")
 @_quiet_option
 @click.argument("name", metavar="STACK")
-@click.argument("number", metavar="[RELEASE]", type=_NUMBER, required=False)
+@click.argument("number", metavar="[RELEASE]", type=RELEASE_NUMBER, required=False)
 @pass_settings
 def abort(settings: Settings, detach: bool, quiet: bool, name: str, number: int | None) -> None:
     async def abort_and_follow() -> None:

@@ -13,7 +13,7 @@ from pyswarm.cli.commands.shared import (
     echo_stderr,
     run_for_names,
 )
-from pyswarm.cli.commands.stacks.plan import echo_changes
+from pyswarm.cli.commands.stacks.changes import echo_changes
 from pyswarm.cli.flags.waiting import is_wait_requested, wait_options
 from pyswarm.cli.library.stacks.removal import remove_stack, stack_task_ids
 from pyswarm.cli.library.waits.tasks import wait_until_stopped
