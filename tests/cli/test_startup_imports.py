@@ -120,6 +120,14 @@ def test_other_read_only_commands_import_nothing_heavy() -> None:
     assert set(loaded.stdout.split()) & HEAVY == set()
 
 
+@pytest.mark.long
+def test_commands_that_take_no_file_do_not_import_the_compose_reader() -> None:
+    names = ("stacks.history", "stacks.releases", "stacks.remove", "services.changes")
+    script = f"import sys, {', '.join(f'pyswarm.cli.commands.{name}' for name in names)}; print(*sys.modules)"
+    loaded = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
+    assert "pyswarm.cli.compose" not in loaded.stdout.split()
+
+
 @pytest.mark.parametrize(
     "name",
     [

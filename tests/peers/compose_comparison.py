@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from pyswarm.cli.library.projects.mounts.volume_names import data_volume_name
+from pyswarm.cli.library.projects.volume_names import data_volume_name
 from pyswarm.common.template.placeholders import LITERAL_BRACES
 from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.model.spec import ContainerSpec, Mount, ServiceSpec

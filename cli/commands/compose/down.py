@@ -17,7 +17,7 @@ from pyswarm.cli.commands.following import TerminalProgress
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.library.projects.loading import ProjectOptions
 from pyswarm.cli.library.projects.mounts.paths import display_path
-from pyswarm.cli.library.projects.mounts.volume_names import path_of_volume
+from pyswarm.cli.library.projects.volume_names import path_of_volume
 from pyswarm.cli.library.up.down import (
     DownPlan,
     Removal,

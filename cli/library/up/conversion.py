@@ -15,8 +15,8 @@ from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.tasks.written_files import written_files
 from pyswarm.cli.library.optimistic_update import update_with_retry
 from pyswarm.cli.library.progress import Progress
-from pyswarm.cli.library.projects.mounts.volume_names import is_data_volume_name
 from pyswarm.cli.library.projects.summary import ServiceSummary
+from pyswarm.cli.library.projects.volume_names import is_data_volume_name
 from pyswarm.cli.library.waits.services import follow, prepare_goal
 from pyswarm.cli.records import ServiceRow, TaskList
 from pyswarm.common.specs.storage.image_mounts import with_converted_copies

@@ -11,7 +11,7 @@ from typing import Final
 from pyswarm.cli import notices
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.storage.node_storage import query_nodes
-from pyswarm.cli.library.projects.mounts import fetch_deployed
+from pyswarm.cli.library.projects.deployed_mounts import fetch_deployed
 from pyswarm.cli.records import TaskList
 from pyswarm.common.concurrency.timeouts import time_limit
 from pyswarm.common.printable import escape_line

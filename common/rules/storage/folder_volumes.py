@@ -1,7 +1,7 @@
 """Recognize the volumes that stand for a folder or file of a Compose project (pure).
 
 Compose never deletes such a path, so `down --volumes` turns its volume into a retained copy. Every release has named
-these volumes as cli/library/projects/mounts/volume_names.py does, whereas labels can be lost in a restore.
+these volumes as cli/library/projects/volume_names.py does, whereas labels can be lost in a restore.
 """
 
 import re

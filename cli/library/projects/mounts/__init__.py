@@ -4,8 +4,8 @@
 become image mounts, and what services may write becomes named volumes.
 """
 
-from pyswarm.cli.library.projects.mounts.deployed import fetch_deployed
-from pyswarm.cli.library.projects.mounts.model import DeployedMounts, MountKind, MountPlan, MountRow, Upload
+from pyswarm.cli.library.projects.deployed_mounts import DeployedMounts, fetch_deployed
+from pyswarm.cli.library.projects.mounts.model import MountKind, MountPlan, MountRow, Upload
 from pyswarm.cli.library.projects.mounts.plan import plan_mounts
 from pyswarm.cli.library.projects.mounts.sources import inspect_sources
 

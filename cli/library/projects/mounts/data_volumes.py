@@ -8,10 +8,11 @@ from typing import NamedTuple
 from pyswarm.cli.compose.document import FilePosition
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.library.projects.building.builds import ImageBuild
+from pyswarm.cli.library.projects.deployed_mounts import DeployedMounts
 from pyswarm.cli.library.projects.mounts.contents import Sources, is_content
 from pyswarm.cli.library.projects.mounts.file_images import describe_ignored, env_files_in
 from pyswarm.cli.library.projects.mounts.layout import DataVolume, Layout, override_remedy
-from pyswarm.cli.library.projects.mounts.model import DeployedMounts, Merge, MountKind, Upload
+from pyswarm.cli.library.projects.mounts.model import Merge, MountKind, Upload
 from pyswarm.cli.library.projects.mounts.paths import display_path
 from pyswarm.cli.library.projects.mounts.volume_contents import VolumeContents
 from pyswarm.common.specs.storage.folder_manifest import AUTHOR_LABEL, SOLE_USER_LABEL

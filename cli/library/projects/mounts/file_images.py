@@ -29,7 +29,7 @@ from pyswarm.cli.library.projects.mounts.declarations import DeclaredMount
 from pyswarm.cli.library.projects.mounts.layout import Layout, override_remedy
 from pyswarm.cli.library.projects.mounts.model import MountKind
 from pyswarm.cli.library.projects.mounts.paths import display_path
-from pyswarm.cli.library.projects.mounts.volume_names import short_hash, slug
+from pyswarm.cli.library.projects.volume_names import short_hash, slug
 from pyswarm.common.values.units import format_bytes
 
 _BUNDLED_BYTES_MAX = 1024**2

@@ -13,6 +13,7 @@ from typing import Final
 from msgspec import Struct
 
 from pyswarm.cli.compose.document import FilePosition, failure, raise_together
+from pyswarm.cli.library.projects.deployed_mounts import DeployedMounts
 from pyswarm.cli.library.projects.mounts import file_names as names
 from pyswarm.cli.library.projects.mounts.classification import (
     Decision,
@@ -24,9 +25,9 @@ from pyswarm.cli.library.projects.mounts.classification import (
 )
 from pyswarm.cli.library.projects.mounts.contents import FileType, Source, Sources
 from pyswarm.cli.library.projects.mounts.declarations import OVERRIDE_KEY, Container, Declarations, DeclaredMount
-from pyswarm.cli.library.projects.mounts.model import DeployedMounts, MountKind
+from pyswarm.cli.library.projects.mounts.model import MountKind
 from pyswarm.cli.library.projects.mounts.paths import PathIndex, display_path
-from pyswarm.cli.library.projects.mounts.volume_names import data_volume_name, path_of_volume
+from pyswarm.cli.library.projects.volume_names import data_volume_name, path_of_volume
 from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.errors import InvalidStackFile
 

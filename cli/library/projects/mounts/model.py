@@ -1,35 +1,12 @@
-"""What `plan_mounts` needs to know about the cluster, and what it returns."""
+"""What `plan_mounts` returns."""
 
 from collections.abc import Mapping
 from enum import StrEnum
 
 from msgspec import Struct
 
-from pyswarm.cli.client.storage.stack_volumes import StackVolume
 from pyswarm.cli.compose.conventions.model import Project
 from pyswarm.cli.library.projects.building.builds import ImageBuild
-from pyswarm.proto.model.spec import Mount
-
-
-class DeployedMounts(Struct, frozen=True):
-    """`volumes` are the stack's volumes that exist on a node, also after `down`. `mounts` are the deployed
-    services' mounts of named volumes; such a volume may not exist yet.
-
-    `mergeable` are the volumes into which files may be merged, and `merged` the images that their nodes have last
-    merged, by volume and subpath. `locations` are where the volumes of local paths are, and `unanswered` those of
-    them whose nodes could not be asked. `private_copies` are the services and targets at which several
-    replicas have a copy each.
-    """
-
-    volumes: frozenset[str] = frozenset()
-    mounts: tuple[Mount, ...] = ()
-    mergeable: frozenset[str] = frozenset()
-    merged: Mapping[tuple[str, str], frozenset[str]] = {}
-    locations: tuple[StackVolume, ...] = ()
-    unanswered: frozenset[str] = frozenset()
-    private_copies: frozenset[tuple[str, str]] = frozenset()
-    is_known: bool = True
-    """False if the cluster was not asked."""
 
 
 class MountKind(StrEnum):

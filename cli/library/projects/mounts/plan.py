@@ -19,6 +19,7 @@ from pyswarm.cli.compose.reader import Section
 from pyswarm.cli.compose.trees import table_node, text_node, with_entries, without_keys
 from pyswarm.cli.compose.volumes import EXCLUSIVE_KEY, SINGLE_NODE_KEY
 from pyswarm.cli.library.projects.building.builds import ImageBuild
+from pyswarm.cli.library.projects.deployed_mounts import DeployedMounts
 from pyswarm.cli.library.projects.mounts import file_names as names
 from pyswarm.cli.library.projects.mounts.contents import FileType, Sources, is_content
 from pyswarm.cli.library.projects.mounts.data_volumes import DataVolumePlanner, FirstContent
@@ -31,7 +32,7 @@ from pyswarm.cli.library.projects.mounts.file_images import (
     shipment_of,
 )
 from pyswarm.cli.library.projects.mounts.layout import PRIVATE_COPY, DataVolume, lay_out, location_of, override_remedy
-from pyswarm.cli.library.projects.mounts.model import DeployedMounts, MountKind, MountPlan, MountRow
+from pyswarm.cli.library.projects.mounts.model import MountKind, MountPlan, MountRow
 from pyswarm.cli.library.projects.mounts.paths import display_path, path_below
 from pyswarm.cli.library.projects.mounts.volume_contents import VolumeContents, file_name_in
 from pyswarm.common.specs.storage.database_files import MOUNTED_ALONE, is_database_file

@@ -12,6 +12,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from pyswarm.cli.compose.conventions.model import Project
+from pyswarm.cli.library.projects.deployed_mounts import DeployedMounts
 from pyswarm.cli.library.projects.mounts import file_names as names
 from pyswarm.cli.library.projects.mounts.classification import embedded_data
 from pyswarm.cli.library.projects.mounts.contents import (
@@ -25,9 +26,9 @@ from pyswarm.cli.library.projects.mounts.contents import (
 )
 from pyswarm.cli.library.projects.mounts.declarations import Declarations, read_declarations
 from pyswarm.cli.library.projects.mounts.git_status import GitStatus, IgnoreState, TrackedPaths
-from pyswarm.cli.library.projects.mounts.model import DeployedMounts, MountKind
+from pyswarm.cli.library.projects.mounts.model import MountKind
 from pyswarm.cli.library.projects.mounts.paths import PathIndex, ProjectPaths, fold_spelling
-from pyswarm.cli.library.projects.mounts.volume_names import is_data_volume_name, path_of_volume
+from pyswarm.cli.library.projects.volume_names import is_data_volume_name, path_of_volume
 from pyswarm.common.specs.storage.database_files import is_database_file
 from pyswarm.common.specs.storage.folder_manifest import USUAL_UMASK, checkout_umask
 

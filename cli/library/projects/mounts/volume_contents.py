@@ -22,7 +22,7 @@ from pyswarm.cli.library.projects.mounts.file_images import check_sendable, imag
 from pyswarm.cli.library.projects.mounts.layout import DataVolume, Layout, override_remedy
 from pyswarm.cli.library.projects.mounts.model import MountKind, Upload
 from pyswarm.cli.library.projects.mounts.paths import display_path
-from pyswarm.cli.library.projects.mounts.volume_names import short_hash, slug
+from pyswarm.cli.library.projects.volume_names import short_hash, slug
 from pyswarm.common.specs.storage.folder_manifest import Origin
 
 _COPY_ALL = ("FROM scratch", "COPY . /")

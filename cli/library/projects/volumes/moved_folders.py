@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from pyswarm.cli.compose.conventions.names import normalized_name
 from pyswarm.cli.library.projects.mounts.paths import display_path
-from pyswarm.cli.library.projects.mounts.volume_names import data_volume_name, path_of_volume
+from pyswarm.cli.library.projects.volume_names import data_volume_name, path_of_volume
 from pyswarm.common.rules.storage.folder_volumes import is_folder_volume
 from pyswarm.proto.model.spec import ServiceSpec, mounts_of
 from pyswarm.proto.model.states import MountType

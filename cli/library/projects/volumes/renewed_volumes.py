@@ -9,7 +9,8 @@ from collections.abc import Collection, Iterator, Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.cli.library.projects.mounts.model import DeployedMounts, MountRow
+from pyswarm.cli.library.projects.deployed_mounts import DeployedMounts
+from pyswarm.cli.library.projects.mounts.model import MountRow
 from pyswarm.common.specs.storage.replica_volumes import REPLICA_VOLUME_NAME, first_generation
 from pyswarm.proto.model.spec import ServiceSpec, map_mounts, mounts_of
 

@@ -4,7 +4,8 @@ import pytest
 from lib.specs.builders import a_service_spec
 
 from pyswarm.cli.library.projects.deployed_merges import deployed_merges
-from pyswarm.cli.library.projects.mounts.model import DeployedMounts, Merge, MountPlan
+from pyswarm.cli.library.projects.deployed_mounts import DeployedMounts
+from pyswarm.cli.library.projects.mounts.model import Merge, MountPlan
 from pyswarm.cli.records import ServiceRow
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.spec import ContainerSpec, Mount

@@ -10,8 +10,9 @@ from lib.projects.project_mounts import Folder
 
 from pyswarm.cli.client.storage.stack_volumes import StackVolume
 from pyswarm.cli.library.projects.building.build_inputs import read_inputs, read_recipe
+from pyswarm.cli.library.projects.deployed_mounts import DeployedMounts
 from pyswarm.cli.library.projects.images import build_request, match_images
-from pyswarm.cli.library.projects.mounts.model import DeployedMounts, Merge
+from pyswarm.cli.library.projects.mounts.model import Merge
 from pyswarm.cli.library.projects.summary import FileChanges, ServiceSummary, Summary
 from pyswarm.cli.library.projects.summary_output import summary_text
 from pyswarm.cli.library.up import conflicts

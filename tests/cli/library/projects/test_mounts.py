@@ -13,13 +13,13 @@ from lib.complexity.growth import GROWTH_MAX, growth
 from lib.projects.project_mounts import Folder, Planned
 from msgspec.structs import replace
 
+from pyswarm.cli.library.projects.deployed_mounts import private_copies_of
 from pyswarm.cli.library.projects.loading import ProjectOptions, load_project
 from pyswarm.cli.library.projects.mounts import DeployedMounts, Upload, file_images, sources
-from pyswarm.cli.library.projects.mounts.deployed import private_copies_of
 from pyswarm.cli.library.projects.mounts.volume_contents import is_seed_image
-from pyswarm.cli.library.projects.mounts.volume_names import data_volume_name, path_of_volume
 from pyswarm.cli.library.projects.pipeline import translate_project
 from pyswarm.cli.library.projects.summary import ServiceSummary, summarize_member_groups, summarize_mounts
+from pyswarm.cli.library.projects.volume_names import data_volume_name, path_of_volume
 from pyswarm.common.rules.tasks.member_groups import shared_node_storage
 from pyswarm.common.specs.storage.folder_manifest import AUTHOR, AUTHOR_LABEL, SOLE_USER_LABEL, Origin
 from pyswarm.common.values.volume_name import is_volume_name

@@ -7,7 +7,7 @@ import pytest
 from lib.specs.builders import a_location, a_node
 from msgspec.structs import replace
 
-from pyswarm.cli.library.projects.mounts.volume_names import data_volume_name
+from pyswarm.cli.library.projects.volume_names import data_volume_name
 from pyswarm.common.rules.node_support.agent_features import VOLUME_JOBS
 from pyswarm.common.rules.storage.folder_volumes import COPY_DAYS, is_folder_volume
 from pyswarm.manager.api.access.checks import authorize

@@ -1,21 +1,46 @@
-"""Ask the managers which volumes a stack has, and the volumes' nodes which files they have merged."""
+"""Ask the managers which volumes a stack has, and the volumes' nodes which files they have merged.
+
+This is outside `mounts`, because a rollback needs it too, and reads no Compose file.
+"""
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Final
+
+from msgspec import Struct
 
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.storage.stack_volumes import StackVolume, list_stack_volumes, query_folder
-from pyswarm.cli.library.projects.mounts.model import DeployedMounts
-from pyswarm.cli.library.projects.mounts.volume_names import is_data_volume_name
+from pyswarm.cli.library.projects.volume_names import is_data_volume_name
 from pyswarm.common.concurrency.timeouts import time_limit
 from pyswarm.common.specs.storage.folder_manifest import AUTHOR_LABEL
 from pyswarm.common.specs.storage.volume_options import is_named_volume
 from pyswarm.proto.errors import SwarmError
-from pyswarm.proto.model.spec import ServiceSpec, mounts_of
+from pyswarm.proto.model.spec import Mount, ServiceSpec, mounts_of
 from pyswarm.proto.v1 import runtime_pb2
 
 _ANSWER_SECONDS_MAX: Final = 10.0
+
+
+class DeployedMounts(Struct, frozen=True):
+    """`volumes` are the stack's volumes that exist on a node, also after `down`. `mounts` are the deployed
+    services' mounts of named volumes; such a volume may not exist yet.
+
+    `mergeable` are the volumes into which files may be merged, and `merged` the images that their nodes have last
+    merged, by volume and subpath. `locations` are where the volumes of local paths are, and `unanswered` those of
+    them whose nodes could not be asked. `private_copies` are the services and targets at which several
+    replicas have a copy each.
+    """
+
+    volumes: frozenset[str] = frozenset()
+    mounts: tuple[Mount, ...] = ()
+    mergeable: frozenset[str] = frozenset()
+    merged: Mapping[tuple[str, str], frozenset[str]] = {}
+    locations: tuple[StackVolume, ...] = ()
+    unanswered: frozenset[str] = frozenset()
+    private_copies: frozenset[tuple[str, str]] = frozenset()
+    is_known: bool = True
+    """False if the cluster was not asked."""
 
 
 async def fetch_deployed(client: ControlClient, stack: str) -> DeployedMounts:
