@@ -72,6 +72,9 @@ def _marked(text: str, classes: str, wanted: str) -> list[Segment]:
 
 def segments_of(line: bytes, bytes_max: int = LINE_BYTES_MAX) -> tuple[Segment, ...]:
     text = line[:bytes_max].decode(errors="replace").removesuffix("\r")
+    if text and text.isprintable() and len(line) <= bytes_max:  # as most lines are
+        return ((text, ""),)
+
     segments: list[Segment] = []
     for part, classes in _styled_parts(text):
         if segments and (segments[-1][1] == classes or len(segments) == SEGMENTS_MAX):

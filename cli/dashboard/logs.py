@@ -3,6 +3,8 @@
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import lru_cache
 from typing import Final
 
 from pyswarm.cli.dashboard.backend import Backend
@@ -28,6 +30,8 @@ class LogReader:
         self._send = send
         self._lines: deque[LogLine] = deque(maxlen=LINES_MAX)
         self._gaps: deque[str] = deque(maxlen=_GAPS_MAX)
+        self._is_due = asyncio.Event()
+        """There are lines to send, or the logs have ended."""
 
     async def run(self) -> None:
         """Send the logs until they end or cannot be read. Retries while the managers are unavailable."""
@@ -55,9 +59,11 @@ class LogReader:
                         self._gaps.append(escape_line(entry.message))
                     else:
                         self._lines.append(entry)
+                        self._is_due.set()
             except SwarmError as error:
                 failure = error  # raised outside the group, which would wrap it
             has_ended.set()
+            self._is_due.set()
         if failure is not None:
             raise failure
 
@@ -88,9 +94,11 @@ class LogReader:
         return LINES_MAX // (2 * self._request.context + 1) if self._request.text else LINES_MAX
 
     async def _send_batches(self, has_ended: asyncio.Event) -> None:
+        """Send lines at once after a pause, and otherwise once per `BATCH_SECONDS`."""
         is_first, is_last = True, False
         while not is_last:
-            await asyncio.sleep(BATCH_SECONDS)
+            await _wait_for_batch(self._is_due)
+            self._is_due.clear()
             is_last = has_ended.is_set()
             lines, gaps = list(map(self._shown, self._lines)), list(self._gaps)
             self._lines.clear()
@@ -98,6 +106,7 @@ class LogReader:
             if lines or gaps or (is_first and not is_last):
                 await self._send(LogUpdate(self._request.id, lines, gaps, restart=is_first, tail=self._tail))
                 is_first = False
+                await _wait_for_batch(has_ended)
 
     def _shown(self, line: LogLine) -> ShownLine:
         text, stream = self._request.text, "stderr" if line.stream == "stderr" else "stdout"
@@ -107,6 +116,13 @@ class LogReader:
         return ShownLine(line.timestamp, _origin(line.origin), classes, segments_of(line.data))
 
 
+async def _wait_for_batch(event: asyncio.Event) -> None:
+    with suppress(TimeoutError):
+        async with asyncio.timeout(BATCH_SECONDS):
+            await event.wait()
+
+
+@lru_cache(TASKS_MAX)
 def _origin(origin: LogOrigin) -> str:
     name = origin.task_name if origin.slot else origin.service_name
     container = f"/{origin.container}" if origin.container else ""

@@ -32,6 +32,8 @@ IDLE_SECONDS: Final = 5.0
 """An unchanged page is rendered this often, to update the ages on it and to send the script a heartbeat."""
 LOADING_SECONDS: Final = 0.15
 """How long a new page waits for its queries, so that placeholders do not flash up on a fast cluster."""
+SETTLING_SECONDS: Final = 0.5
+"""For this long, a new page is not limited to one frame per `FRAME_SECONDS`: its results are still arriving."""
 SEND_SECONDS: Final = 60.0
 
 
@@ -84,6 +86,7 @@ class Tab:
         backend, request = self._backend, pages.parse_url(url)
         await self._wait_for_results(request)
         last, sent_at = None, SYSTEM_CLOCK.monotonic()
+        settled_at = sent_at + SETTLING_SECONDS
         while True:
             changes, started, view = backend.changed.count, SYSTEM_CLOCK.monotonic(), backend.view()
             backend.subscriptions.need(self, pages.needs(view, request))
@@ -94,7 +97,7 @@ class Tab:
                 self._sent, last, sent_at = page.fragments, (page.title, view.outage), started
                 age_seconds = view.now - view.outage_since if view.outage else 0.0
                 await self._send(PageUpdate(url, page.title, changed, list(page.fragments), view.outage, age_seconds))
-            await asyncio.sleep(max(FRAME_SECONDS, 2 * spent_seconds))
+            await asyncio.sleep(max(FRAME_SECONDS if started >= settled_at else 0.0, 2 * spent_seconds))
             await backend.changed.wait(changes, timeout_seconds=IDLE_SECONDS)
 
     async def _wait_for_results(self, request: pages.Request) -> None:

@@ -143,6 +143,7 @@ async def test_tabs_share_one_watch_and_get_only_what_changed(cluster: StillClus
 async def test_a_burst_of_changes_is_sent_in_few_updates(cluster: StillCluster, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(mirror, "_MIN_PAUSE_SECONDS", 0.0)
     monkeypatch.setattr(tab, "FRAME_SECONDS", 0.25)
+    monkeypatch.setattr(tab, "SETTLING_SECONDS", 0.0)
     async with serve(cluster) as browser:
         now, updates = asyncio.get_running_loop().time, []
         started, socket = now(), await browser.open("/nodes")
@@ -152,6 +153,22 @@ async def test_a_burst_of_changes_is_sent_in_few_updates(cluster: StillCluster, 
             await eventually(lambda: f"burst{number}" in browser.backend.mirror.state.nodes)  # noqa: B023
         await receive(socket, lambda message: updates.append(message) or showing("burst4")(message))
         assert len(updates) <= 4 * (now() - started)
+
+
+async def test_a_new_page_and_its_first_log_lines_wait_for_no_interval(
+    cluster: StillCluster, monkeypatch: pytest.MonkeyPatch
+):
+    for module, name in ((tab, "FRAME_SECONDS"), (tab, "SETTLING_SECONDS"), (logs, "BATCH_SECONDS")):
+        monkeypatch.setattr(module, name, 10 * TIMEOUT_SECONDS)
+    monkeypatch.setattr(tab, "LOADING_SECONDS", 0.0)
+    async with serve(cluster) as browser:
+        socket = await browser.open("/services/shop_web")
+        await receive(socket, showing("shop_web.2"))
+
+        await socket.send_json({"type": "logs", "target": "service:shop_web"})
+        await eventually(lambda: len(cluster.log_readers) == 1)
+        cluster.log("shop_web-2", b"one", "stdout")
+        await receive(socket, lambda message: message.get("lines"))
 
 
 async def test_nothing_is_fetched_for_a_page_that_was_closed(cluster: StillCluster):
