@@ -108,6 +108,7 @@ class DockerApi:
     def __init__(self, path: Path) -> None:
         self._path = path
         self.host = f"unix://{path}"
+        self.read("/_ping")  # the first connection starts the engine
 
     def read(self, target: str, body: object = None) -> bytes:
         """GET the target, or POST a body to it."""
