@@ -1,6 +1,8 @@
 """Pin the images of a project's services by Compose's pull policies, and keep the volumes that they declare."""
 
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from functools import cached_property
 
 from pyswarm.cli import notices
 from pyswarm.cli.client.control import ControlClient
@@ -56,6 +58,7 @@ class ProjectImages:
         self._owners = running_services(project)
         self._origins = container_origins(project)
         self._rows = rows
+        self._pulled_by_service = {row.spec.name: row.service.pulled_images for row in rows}
         self._pull = pull
         self._built = built
         self._generations = generations or Generations()
@@ -178,23 +181,24 @@ class ProjectImages:
     def _when(self, spec: ServiceSpec) -> str:
         if self._pull:
             return ALWAYS if self._pull == "always" else CHANGED
-        return ALWAYS if PullPolicy.ALWAYS in self._policies(spec) else CHANGED
+        return ALWAYS if PullPolicy.ALWAYS in self._policies[spec.name] else CHANGED
 
     def _pulled(self, spec: ServiceSpec) -> ServiceSpec:
         """Return the spec with the digests that `compose pull` has found for its tags."""
-        pulled = [image for row in self._rows if row.spec.name == spec.name for image in row.service.pulled_images]
+        pulled = self._pulled_by_service.get(spec.name, ())
         tags = container_images_of(spec.task_template)
         return with_images([spec], {tag: image for tag in tags for image in pulled if is_pinned_from(image, tag)})[0]
 
     def _never_pulls(self, spec: ServiceSpec) -> bool:
-        return self._pull == "never" if self._pull else PullPolicy.NEVER in self._policies(spec)
+        return self._pull == "never" if self._pull else PullPolicy.NEVER in self._policies[spec.name]
 
-    def _policies(self, spec: ServiceSpec) -> set[PullPolicy]:
-        return {
-            policy
-            for key, policy in pull_policies(self._project).items()
-            if stack_service_name(self._project.name, self._owners[key]) == spec.name
-        }
+    @cached_property
+    def _policies(self) -> defaultdict[str, set[PullPolicy]]:
+        """The pull policies of each service's containers, by its name."""
+        policies = defaultdict(set)
+        for key, policy in pull_policies(self._project).items():
+            policies[stack_service_name(self._project.name, self._owners[key])].add(policy)
+        return policies
 
     def _pulled_images(self, specs: Sequence[ServiceSpec]) -> set[str]:
         images = (image for spec in specs for image in images_of(spec.task_template))

@@ -1,10 +1,12 @@
 """The steps of `up` that call the managers, with scripted responses."""
 
+import asyncio
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from lib.complexity.growth import steps_of
 from msgspec.structs import replace
 
 from pyswarm.cli.commands.following import TerminalProgress
@@ -63,6 +65,24 @@ async def test_a_joined_services_pull_policy_applies_to_its_owner_unless_a_flag_
     monkeypatch.setattr(pinning, "look_up_volumes", responding(({}, {})))
     await pinning.ProjectImages(None, None, joined.mounts.project, (), pull=pull, built=()).pin(joined.stack.services)
     assert lookups == {"shop_vpn": expected, "shop_db": CHANGED, "shop_web": CHANGED}
+
+
+def test_pinning_takes_steps_in_proportion_to_the_services(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+    async def pin(_settings: Any, _client: Any, specs: Any, _rows: Any, **_options: Any) -> Any:
+        return specs
+
+    def steps(count: int) -> int:
+        services = "".join(f"  app{number}: {{image: registry.test/app}}\n" for number in range(count))
+        (tmp_path / "compose.yaml").write_text(f"name: shop\nservices:\n{services}")
+        project = load_project(ProjectOptions(files=(str(tmp_path / "compose.yaml"),)))
+        specs = translate_project(project, DeployedMounts()).stack.services
+        images = pinning.ProjectImages(None, None, project, (), pull="", built=())
+        return steps_of(lambda: asyncio.run(images.pin(specs)))
+
+    monkeypatch.setattr(pinning, "pin_stack_images", pin)
+    monkeypatch.setattr(pinning, "available_logins", responding({}, {}))
+    monkeypatch.setattr(pinning, "look_up_volumes", responding(({}, {}), ({}, {})))
+    assert steps(50) < 13 * steps(5)
 
 
 def test_the_secrets_of_routes_are_deployed_with_their_service(joined: Translation):
