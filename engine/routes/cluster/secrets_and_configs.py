@@ -1,6 +1,6 @@
 """`/secrets` and `/configs`: list, inspect, create, relabel, remove. Only on managers."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 
@@ -23,7 +23,8 @@ routes = Routes()
 
 async def _list(kind: str, request: Request) -> Response:
     filters = request.filters(*PAYLOAD_FILTERS)
-    return json_response([payload_json(item) for item in await _fetch(kind, request) if payload_matches(item, filters)])
+    candidates = await _fetch(kind, request, name_prefixes=filters.values("name") or filters.values("names"))
+    return json_response([payload_json(item) for item in candidates if payload_matches(item, filters)])
 
 
 async def _inspect(kind: str, request: Request) -> Response:
@@ -76,13 +77,13 @@ async def _remove(kind: str, request: Request) -> Response:
     return empty()
 
 
-async def _fetch(kind: str, request: Request, *ids: str) -> list[Secret | Config]:
+async def _fetch(kind: str, request: Request, *ids: str, name_prefixes: Sequence[str] = ()) -> list[Secret | Config]:
     async with manager(request.node) as control:
         with docker_not_found(kind, *ids):
             if kind == "secret":
-                secrets = await control.ListSecrets(pb.ListSecretsRequest(ids=ids))
+                secrets = await control.ListSecrets(pb.ListSecretsRequest(ids=ids, name_prefixes=name_prefixes))
                 return [from_message(message, Secret) for message in secrets.secrets]
-            configs = await control.ListConfigs(pb.ListConfigsRequest(ids=ids))
+            configs = await control.ListConfigs(pb.ListConfigsRequest(ids=ids, name_prefixes=name_prefixes))
             return [from_message(message, Config) for message in configs.configs]
 
 

@@ -33,6 +33,7 @@ from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 
 T = TypeVar("T")
+P = TypeVar("P", Secret, Config)
 
 
 def secret_spec(message: types_pb2.SecretSpec, data: bytes) -> SecretSpec:
@@ -116,7 +117,8 @@ class PayloadMethods(StoreServicer):
 
     async def ListSecrets(self, request: pb.ListSecretsRequest, context: Any) -> pb.ListSecretsResponse:
         snapshot = await visible_part(await self._read(), caller_rights())
-        secrets = [to_message(secret, types_pb2.Secret) for secret in find_secrets(snapshot, request.ids)]
+        matching = _with_name_prefix(find_secrets(snapshot, request.ids), request.name_prefixes)
+        secrets = [to_message(secret, types_pb2.Secret) for secret in matching]
         return pb.ListSecretsResponse(secrets=secrets, version=snapshot.version)
 
     async def CreateConfig(self, request: pb.CreateConfigRequest, context: Any) -> types_pb2.Config:
@@ -139,7 +141,8 @@ class PayloadMethods(StoreServicer):
         await self._consensus.read_barrier()
         rights = caller_rights()
         snapshot = await visible_part(self._store.view, rights)
-        configs = [to_message(rights.redact(c), types_pb2.Config) for c in find_configs(snapshot, request.ids)]
+        matching = _with_name_prefix(find_configs(snapshot, request.ids), request.name_prefixes)
+        configs = [to_message(rights.redact(config), types_pb2.Config) for config in matching]
         return pb.ListConfigsResponse(configs=configs, version=snapshot.version)
 
     async def RotatePayload(self, request: pb.RotatePayloadRequest, context: Any) -> pb.RotatePayloadResponse:
@@ -251,3 +254,9 @@ def _one_payload(snapshot: Snapshot, kind: str, name: str, rights: Rights) -> Se
     return (
         one_secret(snapshot, name, rights.can_see) if kind == "secret" else one_config(snapshot, name, rights.can_see)
     )
+
+
+def _with_name_prefix(payloads: Sequence[P], prefixes: Sequence[str]) -> list[P]:
+    """`docker stack deploy` lists the secrets and configs of each service by their names."""
+    wanted = tuple(prefixes) or ("",)
+    return [payload for payload in payloads if payload.spec.name.startswith(wanted)]

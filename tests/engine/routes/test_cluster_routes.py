@@ -287,6 +287,7 @@ async def test_only_labels_of_a_secret_or_config_can_change(cluster: Cluster, ki
     assert "only updates to Labels" in (await cluster.update(path, body | {"Data": "eHl6"})).message
     await cluster.update(path, body | {"Labels": {"a": "b"}})
     assert len(await cluster.get(f"/{kind}s", {"label": ["a=b"], "names": ["key"]})) == 1
+    assert [len(await cluster.get(f"/{kind}s", {key: ["x", "ke"]})) for key in ("name", "names")] == [1, 0]
     assert (await cluster.engine.ask("POST", f"/{kind}s/create", body)).status == 409
     await cluster.create(a_body(ContainerSpec={"Image": "web:1", f"{kind}s": [{f"{kind}ID": id}]}))
     assert f"{kind} 'key' is in use by the following service: web" in (await cluster.engine.ask("DELETE", path)).message

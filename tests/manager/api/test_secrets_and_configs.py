@@ -53,6 +53,16 @@ async def test_a_secret_is_stored_and_its_data_is_never_returned(control: Contro
         await control.RemoveSecret(pb.RemoveSecretRequest(id="key"), None)
 
 
+async def test_a_list_has_only_the_names_with_a_requested_prefix(control: ControlServicer):
+    for name in ("key1", "key10", "key2", "other"):
+        await control.CreateSecret(secret(name), None)
+        await control.CreateConfig(pb.CreateConfigRequest(spec=types_pb2.ConfigSpec(name=name, data=b"x")), None)
+    secrets = await control.ListSecrets(pb.ListSecretsRequest(name_prefixes=["key1", "o"]), None)
+    configs = await control.ListConfigs(pb.ListConfigsRequest(name_prefixes=["key1", "o"]), None)
+    for listed in (secrets.secrets, configs.configs):
+        assert [payload.spec.name for payload in listed] == ["key1", "key10", "other"]
+
+
 async def test_a_config_is_returned_with_its_data_and_only_its_labels_change(control: ControlServicer):
     request = pb.CreateConfigRequest(spec=types_pb2.ConfigSpec(name="site", data=b"content"))
     made = await control.CreateConfig(request, None)
