@@ -93,14 +93,11 @@ def with_chunks(message: LogMessage, chunks: list[LogLines]) -> LogMessage:
 
 def split_into_lines(message: LogMessage) -> Iterator[LogMessage]:
     """Yield one message for each line of a chunked message."""
+    # Parsing the shared fields takes a third of the time of setting them.
+    origin, parse = with_chunks(message, []).SerializeToString(), LogMessage.FromString
     for chunk in message.pieces:
+        timestamp, stream = chunk.timestamp, chunk.stream
         for data in chunk.data.split(b"\n"):
-            yield LogMessage(
-                task_id=message.task_id,
-                container=message.container,
-                node_id=message.node_id,
-                details=message.details,
-                timestamp=chunk.timestamp,
-                stream=chunk.stream,
-                data=data,
-            )
+            line = parse(origin)
+            line.timestamp, line.stream, line.data = timestamp, stream, data
+            yield line
