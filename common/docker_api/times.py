@@ -44,4 +44,6 @@ def parse_timestamp(text: str, *, what: str) -> float:
 
 def rfc3339_micros(timestamp: float) -> str:
     """Like `rfc3339`, but with six decimals, as used for cluster objects."""
-    return f"{datetime.fromtimestamp(timestamp, UTC):%Y-%m-%dT%H:%M:%S.%f}Z" if timestamp else NEVER
+    if not timestamp:
+        return NEVER
+    return datetime.fromtimestamp(timestamp, UTC).isoformat(timespec="microseconds").replace("+00:00", "Z")

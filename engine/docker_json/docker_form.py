@@ -6,6 +6,7 @@ default from an explicit value, so `AsSent` stores that difference and nothing e
 
 import hashlib
 from collections.abc import Iterator
+from functools import lru_cache
 from itertools import filterfalse
 from typing import Any, Final
 
@@ -193,10 +194,27 @@ def at(document: Json, path: str) -> Any:
 
 def without(document: Json, paths: tuple[str, ...]) -> Json:
     """Remove the fields at dotted paths from `document`, and return it. A path applies to every element of a list."""
-    for path in paths:
-        for parent, name in _parents(document, path):
-            parent.pop(name, None)
+    _remove(document, _path_tree(paths))
     return document
+
+
+@lru_cache(256)
+def _path_tree(paths: tuple[str, ...]) -> Json:
+    """Map each first name to the tree of the paths below it, or to None if it is removed as a whole."""
+    rests: dict[str, list[str]] = {}
+    for path in paths:
+        name, _, rest = path.partition(".")
+        rests.setdefault(name, []).append(rest)
+    return {name: None if "" in below else _path_tree(tuple(below)) for name, below in rests.items()}
+
+
+def _remove(document: Any, tree: Json) -> None:
+    for element in document if isinstance(document, list) else [document]:
+        for name in tree.keys() & element.keys() if isinstance(element, dict) else ():
+            if tree[name] is None:
+                del element[name]
+            else:
+                _remove(element[name], tree[name])
 
 
 def _parents(document: Any, path: str) -> Iterator[tuple[Json, str]]:

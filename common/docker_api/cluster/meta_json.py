@@ -1,7 +1,7 @@
 """Helpers for Docker's JSON: the metadata and resources that cluster objects share, and dropping empty fields."""
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.proto.model.objects import Cluster, Config, Network, Node, Secret, Service, Task
@@ -11,6 +11,8 @@ if TYPE_CHECKING:
     from pyswarm.proto.model.volumes import ManagedVolume
 
 Json = dict[str, Any]
+
+_EMPTY: Final[tuple[object, ...]] = (None, "", 0, [], {})
 
 
 def meta_json(stored: "Service | Node | Task | Network | Secret | Config | Cluster | ManagedVolume") -> Json:
@@ -23,7 +25,7 @@ def meta_json(stored: "Service | Node | Task | Network | Secret | Config | Clust
 
 
 def without_empty(fields: Mapping[str, Any]) -> Json:
-    return {key: value for key, value in fields.items() if value not in (None, "", 0, False, [], {})}
+    return {key: value for key, value in fields.items() if value or value not in _EMPTY}
 
 
 def resources_json(resources: Resources) -> Json:
