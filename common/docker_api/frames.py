@@ -1,7 +1,7 @@
 """Docker's multiplexed stream format (stdcopy), used without a TTY: each chunk has a header with stream and length."""
 
 import struct
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from functools import lru_cache, partial
 from io import BytesIO
 from operator import add
@@ -21,6 +21,12 @@ _HEADER: Final = struct.Struct(">BxxxI")
 
 def frame(stream: int, data: bytes) -> bytes:
     return _HEADER.pack(stream, len(data)) + data
+
+
+def line_frames(stream: int, data: bytes) -> Iterator[bytes]:
+    """Return a frame for each line. There is no Python-level loop, because a log has millions."""
+    lines = BytesIO(data).readlines()
+    return map(add, map(_LINE_HEADER[stream], map(len, lines)), lines)
 
 
 def log_parts(
@@ -48,9 +54,7 @@ def log_parts(
             data = prefix + data.replace(b"\n", b"\n" + prefix)
         end = b"" if chunk.unfinished else b"\n"
         if by_lines:
-            # No Python-level loop over lines: a log has millions.
-            lines = BytesIO(data + end).readlines()
-            parts += map(add, map(_LINE_HEADER[stream], map(len, lines)), lines) if framed else lines
+            parts += line_frames(stream, data + end) if framed else BytesIO(data + end)
         else:
             parts.append(frame(stream, data + end) if framed else data + end)
     return parts

@@ -51,7 +51,8 @@ async def events(request: Request) -> Response:
         yield b""
         if since:
             end = until if is_past else now
-            past = [e for source in (_node_events, cluster_events) async for e in source(node, since, end)]
+            sources = _node_events(node, since, end), cluster_events(node, since, end, filters)
+            past = [event for source in sources async for event in source]
             past.sort(key=lambda e: e["timeNano"])
             yield [line for line in map(encoded, past) if line]
         while not is_past and (event := await queue.get()) is not None:
@@ -65,7 +66,7 @@ async def events(request: Request) -> Response:
         await queue.put(None)
 
     async def follow_cluster() -> None:
-        async with aclosing(cluster_events(node, max(now, since), until)) as source:
+        async with aclosing(cluster_events(node, max(now, since), until, filters)) as source:
             await _forward(source, queue)
 
     feeders = () if is_past else (follow_node, follow_cluster)

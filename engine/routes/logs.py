@@ -51,7 +51,7 @@ async def logs(request: Request) -> Response:
         in_pieces=True, joined=not timestamps,
     )  # fmt: skip
     # The `docker` CLI makes one system call per frame, so it gets large frames rather than one per line.
-    by_lines = not request.headers.get("user-agent", "").startswith("Docker-Client/")
+    by_lines = not is_from_docker_cli(request)
 
     async def chunks() -> Chunks:
         yield b""
@@ -66,6 +66,11 @@ async def logs(request: Request) -> Response:
 
 def chosen_streams(request: Request) -> tuple[int, ...]:
     return tuple(stream for stream, name in ((STDOUT, "stdout"), (STDERR, "stderr")) if request.flag(name))
+
+
+def is_from_docker_cli(request: Request) -> bool:
+    """Other clients may take each HTTP chunk for a line."""
+    return request.headers.get("user-agent", "").startswith("Docker-Client/")
 
 
 def require_readable_log(container: pb.Container) -> None:

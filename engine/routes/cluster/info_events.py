@@ -7,6 +7,7 @@ from typing import Any, Final
 from pyswarm.common.clients.ca_status import external_ca_warnings
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.events import cluster_event_json
+from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.printable import escape_message
 from pyswarm.engine.docker_json.certificate import swarm_tls_info
 from pyswarm.engine.docker_json.swarm_json import cluster_json, cluster_warnings
@@ -80,17 +81,21 @@ async def _add_cluster(node: Node, swarm: Json) -> list[str]:
     return warnings
 
 
-async def cluster_events(node: Node, since: float, until: float) -> AsyncGenerator[Json, None]:
+async def cluster_events(node: Node, since: float, until: float, filters: Filters) -> AsyncGenerator[Json, None]:
     """Yield Docker's events of scope swarm starting at `since` (0 means now), while the node is a manager.
 
-    Ends by itself only if `until` is in the past; otherwise the caller must close it.
+    Ends by itself if `until` is in the past, or the filters allow none of their types; else the caller must close it.
     """
+    kinds = [kind for kind in _KINDS if filters.exact("type", kind)]
+    if not kinds:  # the managers would read that as all kinds
+        return
+
     started_at = SYSTEM_CLOCK.now()
     is_past = 0 < until <= started_at
     while True:
         call = None
         try:
-            call = node.control.Events(pb.EventsRequest(since=since, until=until, kinds=_KINDS))
+            call = node.control.Events(pb.EventsRequest(since=since, until=until, kinds=kinds))
             async for event in call:
                 # Container connect and disconnect events come from the container's node.
                 if event.action not in ("", "connect", "disconnect"):

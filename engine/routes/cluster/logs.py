@@ -2,9 +2,10 @@
 
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
+from io import BytesIO
 from typing import Any
 
-from pyswarm.common.docker_api.frames import STDERR, STDOUT, frame
+from pyswarm.common.docker_api.frames import STDERR, STDOUT, line_frames
 from pyswarm.common.docker_api.times import rfc3339
 from pyswarm.common.rpc.log_following import follow_logs
 from pyswarm.common.rpc.log_order import in_timestamp_order
@@ -15,6 +16,7 @@ from pyswarm.engine.http.responses import Chunks, Response, log_response
 from pyswarm.engine.http.router import Routes
 from pyswarm.engine.routes.cluster.managers import list_services
 from pyswarm.engine.routes.cluster.tasks import one_task
+from pyswarm.engine.routes.logs import chosen_streams, is_from_docker_cli
 from pyswarm.proto.errors import InvalidArgument, Unavailable
 from pyswarm.proto.v1.logs_pb2 import LogMessage, LogOptions, SubscribeLogsRequest
 from pyswarm.proto.v1.logs_pb2_grpc import LogsStub
@@ -47,7 +49,7 @@ async def of_task(request: Request) -> Response:
 
 
 def _response(request: Request, source: _Source) -> Response:
-    if not (request.flag("stdout") or request.flag("stderr")):
+    if not chosen_streams(request):
         raise InvalidArgument("Bad parameters: you must choose at least one stream")
     tail = whole_number(request.text("tail"), maximum=2**62)
     options = LogOptions(
@@ -82,7 +84,7 @@ async def _chunks(request: Request, source: _Source, options: LogOptions) -> Chu
             if message.note:
                 failure_notes[message.note] = None
             elif lines := _lines(request, source, message):
-                yield lines
+                yield b"".join(lines) if is_from_docker_cli(request) else lines
     finally:
         for call in calls:
             call.cancel()
@@ -99,11 +101,13 @@ def _lines(request: Request, source: _Source, message: LogMessage) -> list[bytes
         pairs = [*(f"com.docker.swarm.{kind}.id={id}" for kind, id in ids.items()), *message.details.split(",")]
         pairs += [f"pyswarm.task.container={message.container}"] * bool(message.container)
         details = ",".join(sorted(filter(None, pairs))) + " "
-    lines = []
+
+    streams, has_timestamps = chosen_streams(request), request.flag("timestamps")
+    lines: list[bytes] = []
     for chunk in chunks_of(message):
-        if request.flag(chunk.stream):
-            prefix = (f"{rfc3339(chunk.timestamp)} {details}" if request.flag("timestamps") else details).encode()
-            stream = STDERR if chunk.stream == "stderr" else STDOUT
-            prefixed = (prefix + line + b"\n" for line in chunk.data.split(b"\n"))
-            lines += list(prefixed) if source.tty else [frame(stream, line) for line in prefixed]
+        stream = STDERR if chunk.stream == "stderr" else STDOUT
+        if stream in streams:
+            prefix = (f"{rfc3339(chunk.timestamp)} {details}" if has_timestamps else details).encode()
+            data = prefix + chunk.data.replace(b"\n", b"\n" + prefix) + b"\n"
+            lines += BytesIO(data) if source.tty else line_frames(stream, data)
     return lines

@@ -39,8 +39,10 @@ async def stream_events(store: Store, request: pb.EventsRequest, clock: Clock) -
         while not is_past or subscription.waiting:
             commit = await anext(subscription)
             await asyncio.sleep(0)  # yield to the loop: thousands of commits may all be filtered out
-            for message in _messages(filter_commit(commit), kinds, rights):
-                if message.at >= request.since and not 0 < request.until < message.at:
+            visible = filter_commit(commit)
+            at = _time_of(visible)
+            if at >= request.since and not 0 < request.until < at:
+                for message in _messages(visible, at, kinds, rights):
                     yield message
 
 
@@ -55,8 +57,7 @@ def _follow(store: Store, *, with_history: bool) -> tuple[float, Subscription]:
     return 0.0, subscription
 
 
-def _messages(commit: Commit, kinds: set[str], rights: Rights) -> list[pb.ClusterEvent]:
-    at = _time_of(commit)
+def _messages(commit: Commit, at: float, kinds: set[str], rights: Rights) -> list[pb.ClusterEvent]:
     events = [_redacted(event, rights) for event in commit.events]
     return [
         pb.ClusterEvent(
