@@ -25,15 +25,26 @@ PORT_CONFIG: Final[FieldTable] = {
 }
 
 
-def service_json(service: Service, networks: Mapping[str, Network], *, replicas: int | None = None) -> Json:
+def service_json(
+    service: Service,
+    networks: Mapping[str, Network],
+    *,
+    replicas: int | None = None,
+    specs: tuple[Json, Json | None] | None = None,
+) -> Json:
     """Return the service in the format of `GET /services/ID`; `networks` are those of its virtual IPs, by id.
 
-    `replicas` is the current count, which differs from the spec's if the service is autoscaled.
+    `replicas` is the current count, which differs from the spec's if the service is autoscaled. If `specs` are given,
+    they are shown as the current and the previous spec.
     """
+    if specs is None:
+        specs = spec_json(service.spec), None if service.previous_spec is None else spec_json(service.previous_spec)
+    spec, previous_spec = specs
+
     result: Json = {
         **meta_json(service),
-        "Spec": spec_json(service.spec),
-        "PreviousSpec": spec_json(service.previous_spec) if service.previous_spec is not None else None,
+        "Spec": spec,
+        "PreviousSpec": previous_spec,
         "Endpoint": {"Spec": _endpoint(service.spec), "Ports": published_json(service.ports)},
     }
     if replicas is not None and service.spec.mode.replicated is not None:
