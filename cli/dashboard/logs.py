@@ -106,6 +106,7 @@ class LogReader:
             if lines or gaps or (is_first and not is_last):
                 await self._send(LogUpdate(self._request.id, lines, gaps, restart=is_first, tail=self._tail))
                 is_first = False
+            if lines:
                 await _wait_for_batch(has_ended)
 
     def _shown(self, line: LogLine) -> ShownLine:

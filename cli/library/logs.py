@@ -288,7 +288,7 @@ def _last_hits(messages: Sequence[LogMessage], tail: int, context: int) -> list[
     kept: list[LogMessage] = []
     wanted_before: Counter[tuple[str, str]] = Counter()
     for message in reversed(messages):
-        key = message.task_id, message.container
+        key, parts = (message.task_id, message.container), list[LogLines]()
         for chunk in reversed(chunks_of(message)):
             lines = chunk.data.split(b"\n")
             if tail and not chunk.is_context:
@@ -304,7 +304,9 @@ def _last_hits(messages: Sequence[LogMessage], tail: int, context: int) -> list[
             if count:
                 part = LogLines(timestamp=chunk.timestamp, stream=chunk.stream, is_context=chunk.is_context)
                 part.data = b"\n".join(lines[-count:])
-                kept.append(with_chunks(message, [part]))
+                parts.append(part)
+        if parts:
+            kept.append(with_chunks(message, parts[::-1]))
     return kept[::-1]
 
 
