@@ -1,6 +1,7 @@
-"""A user without sudo runs a lab on a booted Debian 12, with systemd, cgroup v2 and AppArmor, and leaves nothing.
+"""A user without sudo runs a lab on a booted Debian, with systemd, cgroup v2 and AppArmor, and leaves nothing.
 
-The tests run in this order, each command in a new login. They test HEAD, or the commit in README_COMMIT.
+The tests of each machine run in this order, each command in a new login. They test HEAD, or the commit in
+README_COMMIT.
 """
 
 import os
@@ -14,6 +15,8 @@ from lib.vm.workstation import CLONE, USER, USER_ID, Workstation, booted_worksta
 
 pytestmark = [pytest.mark.vm, pytest.mark.kernel]
 
+OLDEST_SYSTEMD = {"bookworm": 252, "testing": 258}
+"""From version 258 on, `systemd-run --scope` expands variables in its command."""
 MAKE_LAB = "make lab MANAGERS=1 WORKERS=1"
 PYSWARM = f"{CLONE}/.venv/bin/pyswarm"
 PREPARE = f"{CLONE}/deploy/lab/prepare-machine.sh {USER}"
@@ -36,9 +39,11 @@ while test -e /sys/fs/cgroup/user.slice/user-{USER_ID}.slice; do test $SECONDS -
 """
 
 
-@pytest.fixture(scope="module")
-def workstation() -> Iterator[Workstation]:
-    with booted_workstation(suite="bookworm", commit=os.environ.get("README_COMMIT", "HEAD")) as workstation:
+@pytest.fixture(scope="module", params=OLDEST_SYSTEMD)
+def workstation(request) -> Iterator[Workstation]:
+    suite = request.param
+    with booted_workstation(suite=suite, commit=os.environ.get("README_COMMIT", "HEAD")) as workstation:
+        assert int(workstation.type("systemctl --version").split()[1]) >= OLDEST_SYSTEMD[suite]
         workstation.machine.shell(UNPREPARED_USER)
         workstation.type("sudo --non-interactive true", fails=True)
         yield workstation

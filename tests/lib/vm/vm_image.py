@@ -171,6 +171,8 @@ def _bootstrap(recipe: Recipe, root: Path) -> None:
         *(f'--customize-hook=chroot "$1" systemctl --quiet disable {name}' for name in recipe.disabled_units),
         *(f"--customize-hook={hook}" for hook in recipe.hooks),
     ]  # fmt: skip
+    if recipe.suite == "testing":
+        options.append(ACCEPT_LAGGING_MIRROR)
     command = ["mmdebstrap", *options, recipe.suite, str(root)]
     if recipe.architecture == "arm64":
         # Unpacked, not installed: Debian 12's package with a static emulator registers it for the whole host.
