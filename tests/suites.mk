@@ -6,7 +6,7 @@
 PREPARED = cloud kubernetes migration platforms projects release routes unattended vm volumes windows
 PREPARE_cloud = deploy/install-prerequisites.sh binutils mmdebstrap qemu-system-x86 openssh-client
 PREPARE_kubernetes = $(PY) tests/lib/kubernetes/manifest_tools.py
-PREPARE_migration = $(if $(PYSWARM_TEST_DOCKER),deploy/install-prerequisites.sh mmdebstrap &&) \
+PREPARE_migration = $(if $(PYSWARM_TEST_DOCKER),deploy/install-prerequisites.sh mmdebstrap patchelf &&) \
   PYTHONPATH=tests $(PY) -c "from lib.docker_migration.migration_lab import docker_programs; docker_programs()"
 PREPARE_platforms = deploy/install-prerequisites.sh mmdebstrap slirp4netns
 PREPARE_projects = deploy/install-prerequisites.sh --projects && PYTHONPATH=tests $(PY) -c "from peers.docker_api import clients; clients.install()" \

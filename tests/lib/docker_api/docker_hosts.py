@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from lib.docker_api.docker_programs import DOCKERD
+from lib.docker_api.docker_programs import dockerd_command
 from lib.labs.startup import new_lab
 from lib.runtime.own_node import busybox_image
 
@@ -86,7 +86,8 @@ def start_dockerd(lab: Lab, host: LabHost, *, live_restore: bool = False) -> Non
     file = inside(host, WORK / "daemon.json")
     file.write_text(json.dumps(json.loads(file.read_text()) | {"live-restore": live_restore}))
     log = host.state / "var/log/dockerd.log"
-    host.run("sh", "-c", f'setsid {DOCKERD} --config-file "$0" >>"$1" 2>&1 &', f"{WORK}/daemon.json", str(log))
+    dockerd = (*dockerd_command(), "--config-file", f"{WORK}/daemon.json")
+    host.run("sh", "-c", 'setsid "$@" >>"$0" 2>&1 &', str(log), *dockerd)
     try:
         _until_it_answers(lab, host)
     except TimeoutError as error:

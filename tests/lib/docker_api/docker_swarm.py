@@ -17,7 +17,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from lib.docker_api.docker_programs import ISOLATED_DOCKERD
+from lib.docker_api.docker_programs import isolated_dockerd_command, program
 from lib.runtime import oci_peers
 
 from pyswarm.deploy.lab.process import only_child
@@ -46,12 +46,12 @@ class DockerSwarm:
         self._folder = folder
         self._parent = cgroup_parent
         address = f"unix://{folder}/docker.sock"
-        self.client = ["/usr/bin/docker", "--host", address]
+        self.client = [program("docker"), "--host", address]
         command = [
             "unshare", "--pid", "--fork", "--kill-child", "--mount-proc", "--net", "--uts",
             "--mount", "--propagation", "private",
             "sh", "-c", _SETUP, "sh",
-            *ISOLATED_DOCKERD, "--host", address, "--data-root", str(folder / "data"),
+            *isolated_dockerd_command(), "--host", address, "--data-root", str(folder / "data"),
             "--exec-root", str(folder / "exec"), "--pidfile", str(folder / "dockerd.pid"),
             f"--iptables={str(has_rules).lower()}", "--ip6tables=false", "--cgroup-parent", f"/{cgroup_parent}",
         ]  # fmt: skip

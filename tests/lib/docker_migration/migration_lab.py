@@ -11,7 +11,6 @@ ports, so the kernel needs no IPVS. With PYSWARM_TEST_DOCKER=trixie, the hosts r
 
 import io
 import json
-import os
 import shlex
 import shutil
 import subprocess
@@ -25,12 +24,12 @@ from typing import Any
 
 from lib.applications import postgres
 from lib.docker_api.docker_hosts import DEBIANS_CLIENT, inside, stop_dockerd
+from lib.docker_api.docker_programs import downloaded_programs
 from lib.images.debian_image import debian_image
 from lib.labs.cluster import Cluster
 from lib.labs.laptop import Laptop
 from lib.labs.startup import new_lab
 from lib.runtime.own_node import busybox_image
-from lib.vm import vm_image
 from peers.docker_api import clients
 
 from pyswarm.deploy.lab.cgroups import remove_cgroup_tree
@@ -58,7 +57,6 @@ TEMPLATED_SECRET = "dsn"
 RENDERED_SECRET = SECRET_MARK + b"-dsn shop_web " + SECRETS["password"]
 CONFIG = "greeting = hello\n"
 
-_DEBIAN_13 = vm_image.Recipe("trixie", "amd64", packages=("docker.io", "docker-cli", "docker-compose"))
 _SSH_SERVER = """\
 HostKey {folder}/host
 AuthorizedKeysFile {folder}/key.pub
@@ -309,10 +307,8 @@ def migration_lab(*, workers: int = 1, has_swarm: bool = True) -> Iterator[Docke
 
 def docker_programs() -> dict[str, Path]:
     """Return Docker's programs by name. Downloads those that are missing, which cannot be done under pytest."""
-    if os.environ.get("PYSWARM_TEST_DOCKER") == _DEBIAN_13.suite:
-        root = vm_image.unpacked(_DEBIAN_13)
-        patterns = ("docker*", "containerd*")  # its runc needs a newer C library, so this machine's is used
-        return {program.name: program for pattern in patterns for program in root.glob(f"usr/*bin/{pattern}")}
+    if folder := downloaded_programs():
+        return {program.name: program for program in folder.iterdir()}
     clients.install()
     return {"docker": Path(DEBIANS_CLIENT), "docker-compose": clients.PROGRAMS["28"].with_name("docker-compose")}
 

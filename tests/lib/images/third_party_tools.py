@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from lib.docker_api.docker_programs import ISOLATED_DOCKERD
+from lib.docker_api.docker_programs import downloaded_programs, isolated_dockerd_command, program
 from lib.runtime import oci_peers
 from lib.runtime.own_node import StandaloneNode, own_node
 
@@ -83,7 +83,7 @@ def image_makers(folder: Path) -> Iterator[ImageTools]:
             "podman", "--root", f"{folder}/podman", "--runroot", "/run/podman", "--tmpdir", "/run/libpod",
             "--cgroup-manager", "cgroupfs", "--events-backend", "none",
         ]  # fmt: skip
-        client = ["/usr/bin/docker", "--host", f"unix://{node.socket('docker.sock')}"]
+        client = [program("docker"), "--host", f"unix://{node.socket('docker.sock')}"]
 
         def daemons() -> list[Path]:
             names = [name for name in ("runtime", "worker", "engine") if node.socket(f"pyswarm-{name}.pid").exists()]
@@ -108,10 +108,12 @@ def _apart(node: StandaloneNode, *words: str) -> list[str]:
 
 @contextmanager
 def _dockerd(node: StandaloneNode, folder: Path) -> Iterator[Tool]:
-    folder.mkdir()
+    (folder / "client/cli-plugins").mkdir(parents=True)
+    if programs := downloaded_programs():
+        (folder / "client/cli-plugins/docker-buildx").symlink_to(programs / "docker-buildx")
     address, parent = f"unix://{folder}/docker.sock", f"pyswarm-test-images-{os.getpid()}"
     command = _apart(
-        node, *ISOLATED_DOCKERD, "--host", address, "--data-root", f"{folder}/data", "--iptables=false",
+        node, *isolated_dockerd_command(), "--host", address, "--data-root", f"{folder}/data", "--iptables=false",
         "--ip6tables=false", "--ip-forward=false", "--bridge=none", "--cgroup-parent", f"/{parent}",
     )  # fmt: skip
     with (folder / "log").open("wb") as log:
@@ -119,7 +121,7 @@ def _dockerd(node: StandaloneNode, folder: Path) -> Iterator[Tool]:
     try:
         node.until(lambda: daemon.poll() is not None or "API listen on" in (folder / "log").read_text(), "dockerd")
         assert daemon.poll() is None, (folder / "log").read_text()
-        client = ["/usr/bin/docker", "--host", address]
+        client = [program("docker"), "--host", address]
         process = Path(f"/proc/{only_child(daemon.pid)}")
         yield Tool("docker", client, THEIR_REGISTRY, {"DOCKER_CONFIG": f"{folder}/client"}, (), lambda: [process])
     finally:

@@ -18,7 +18,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Protocol
 
-from lib.docker_api.docker_programs import ISOLATED_DOCKERD
+from lib.docker_api.docker_programs import isolated_dockerd_command, program
 from lib.runtime.oci_bundle import CPUS, MEMORY_BYTES, PIDS, oci_config
 from lib.util.private_mounts import private_mounts
 from lib.util.timeouts import TIMEOUT_SECONDS
@@ -40,7 +40,7 @@ _MS_BIND = 0x1000
 
 @contextmanager
 def private_view(scratch: Path) -> Iterator[None]:
-    """Give this thread, and what it starts, a mount namespace in which crun 1.8 accepts the machine's cgroups.
+    """Give this thread, and what it starts, a mount namespace in which crun accepts the machine's cgroups.
 
     It refuses v1 hierarchies with a v2 one beside them: there, /sys/fs/cgroup shows the v1 ones only.
     """
@@ -63,10 +63,10 @@ def _show_v1_only(scratch: Path) -> None:
 
 def execute(command: Sequence[str], *, environment: dict[str, str] | None = None) -> None:
     """Run a command to its end with as little of Python around it as can be. Raises RuntimeError when it fails."""
-    program = shutil.which(command[0])
-    assert program is not None, command[0]
+    path = shutil.which(command[0])
+    assert path is not None, command[0]
     silent = [(os.POSIX_SPAWN_OPEN, number, os.devnull, os.O_RDWR, 0) for number in (0, 1)]
-    pid = os.posix_spawn(program, command, environment or dict(os.environ), file_actions=silent)
+    pid = os.posix_spawn(path, command, environment or dict(os.environ), file_actions=silent)
     _, status = os.waitpid(pid, 0)
     if status:
         raise RuntimeError(f"{' '.join(command)} ended with {os.waitstatus_to_exitcode(status)}")
@@ -89,7 +89,7 @@ class CommandLine:
         self._folder = folder / name
         self._layer = layer
         self._parent = cgroup_parent
-        self._command = [name, "--root", str(self._folder / "state")]
+        self._command = [program(name), "--root", str(self._folder / "state")]
         self._folder.mkdir()
 
     def _bundle(self, container: str, args: tuple[str, ...]) -> str:
@@ -171,10 +171,10 @@ class Docker:
         self._folder.mkdir()
         self._parent = cgroup_parent
         address = f"unix://{self._folder}/docker.sock"
-        self._command = ["/usr/bin/docker", "--host", address]
+        self._command = [program("docker"), "--host", address]
         command = [
             "unshare", "--net", "--mount", "--propagation=slave",
-            *ISOLATED_DOCKERD, "--host", address, "--data-root", str(self._folder / "data"),
+            *isolated_dockerd_command(), "--host", address, "--data-root", str(self._folder / "data"),
             "--exec-root", str(self._folder / "exec"), "--pidfile", str(self._folder / "dockerd.pid"),
             "--iptables=false", "--ip6tables=false", "--bridge=none", "--cgroup-parent", f"/{cgroup_parent}",
             *([f"--add-runtime=ours={runtime}", "--default-runtime=ours"] if runtime else []),
