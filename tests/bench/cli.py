@@ -2,8 +2,8 @@
 
     python tests/bench/cli.py [--rounds 20] [--services 10] [--containers 10] [--docker PROGRAM] [--pyswarm PROGRAM]
 
-Our node is a manager in a lab host, with services of two replicas each and standalone containers. The peer is Debian's
-/usr/bin/docker, twice: calling dockerd, which manages a swarm with the same objects in a second host (`vs_dockerd`),
+Our node is a manager in a lab host, with services of two replicas each and standalone containers. The peer is Debian
+13's `docker`, twice: calling dockerd, which manages a swarm with the same objects in a second host (`vs_dockerd`),
 and calling our node through pyswarm-engine (`vs_docker`). Its command for completion is `docker __complete`, which
 Cobra's completion scripts run for each Tab as Click's run `pyswarm`. A ratio is our median time over Docker's, from
 spawn to exit. Ours runs from this clone; `package.py` measures the package.
@@ -28,7 +28,6 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 
 import cli_round_trips
 from lib.docker_api.docker_hosts import (
-    DEBIANS_CLIENT,
     IMAGE,
     SOCKET,
     WORK,
@@ -39,6 +38,7 @@ from lib.docker_api.docker_hosts import (
     start_dockerd,
     stop_dockerd,
 )
+from lib.docker_api.docker_programs import DOCKER, program, use_debian_13
 
 from pyswarm.deploy.lab.lab import Lab
 from pyswarm.deploy.lab.machine import LabHost
@@ -167,7 +167,7 @@ def time_commands(host: LabHost, commands: Sequence[Invocation], *, rounds: int)
 
 def measure(host: LabHost, rounds: int, *, pyswarm: str, docker: str, dockerd_socket: Path) -> dict[str, float]:
     """Print a row for each case."""
-    print(f"peer: {docker}, {host.run(docker, '--version').stdout.strip()}; Python {platform.python_version()}")
+    print(f"client: {host.run(docker, '--version').stdout.strip()}; Python {platform.python_version()}")
     print(f"{'median, ms':<38} {'pyswarm':>8} {'dockerd':>8} {'ratio':>6} {'engine':>8} {'ratio':>6}")
     figures = {}
     for case in CASES:
@@ -195,23 +195,23 @@ def main() -> None:
     options.add_argument("--rounds", type=int, default=20)
     options.add_argument("--services", type=int, default=10)
     options.add_argument("--containers", type=int, default=10, help="standalone containers, besides the tasks (10)")
-    options.add_argument("--docker", default=DEBIANS_CLIENT, help=f"the peer's path ({DEBIANS_CLIENT})")
+    options.add_argument("--docker", help="the path of another client than Debian 13's")
     options.add_argument("--pyswarm", default=str(Path(sys.executable).with_name("pyswarm")), help="our command's path")
     chosen = options.parse_args()
     if min(chosen.rounds, chosen.services, chosen.containers) < 1:
         options.error("--rounds, --services and --containers must be at least 1")
     if os.geteuid() != 0:
         raise SystemExit("cli: needs root: the lab makes namespaces, mounts and cgroups")
+    use_debian_13(*DOCKER)
+    docker = chosen.docker or program("docker")
     os.environ["PYTHONDONTWRITEBYTECODE"] = "1"  # the lab passes it on
     with tempfile.TemporaryDirectory() as directory, lab_with_image(hosts=2) as lab:
         dockerd_socket = Path(directory, "dockerd.sock")
         host, peer = boot_ours(lab, "m1", with_tls=False), boot_swarm(lab, "m2", dockerd_socket)
-        for node, client in ((host, ["pyswarm"]), (peer, [DEBIANS_CLIENT, "--host", f"unix://{SOCKET}"])):
+        for node, client in ((host, ["pyswarm"]), (peer, [docker, "--host", f"unix://{SOCKET}"])):
             fill(node, *client, services=chosen.services, containers=chosen.containers)
             wait_for_containers(lab, node, *client, count=2 * chosen.services + chosen.containers)
-        figures = measure(
-            host, chosen.rounds, pyswarm=chosen.pyswarm, docker=chosen.docker, dockerd_socket=dockerd_socket
-        )
+        figures = measure(host, chosen.rounds, pyswarm=chosen.pyswarm, docker=docker, dockerd_socket=dockerd_socket)
     figures |= cli_round_trips.measure(chosen.pyswarm, rounds=min(chosen.rounds, 5))
     print(json.dumps(figures))
 

@@ -22,6 +22,7 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
+from lib.docker_api.docker_programs import DOCKER, use_debian_13
 from lib.docker_api.docker_swarm import DockerSwarm
 from lib.labs.startup import formed_lab
 
@@ -123,6 +124,7 @@ def main() -> None:
     chosen = options.parse_args()
     if os.geteuid() != 0:
         raise SystemExit("convergence: needs root: the lab makes namespaces, mounts and cgroups")
+    use_debian_13(*DOCKER)
     figures = asyncio.run(run([int(n) for n in chosen.replicas.split(",")], chosen.rounds, chosen.network))
     print(json.dumps(figures))
 

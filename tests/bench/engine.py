@@ -1,4 +1,4 @@
-"""Benchmark Docker's CLI against our engine and against Debian's dockerd, alternating, each on its default bridge.
+"""Benchmark Docker's CLI against our engine and against Debian 13's dockerd, alternating, each on its default bridge.
 
     python tests/bench/engine.py [--rounds 5] [--containers 500] [--log-mb 50]
 
@@ -19,23 +19,14 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from lib.docker_api.docker_hosts import (
-    DEBIANS_CLIENT,
-    IMAGE,
-    SOCKET,
-    WORK,
-    boot_dockerd,
-    boot_ours,
-    inside,
-    lab_with_image,
-)
+from lib.docker_api.docker_hosts import IMAGE, SOCKET, WORK, boot_dockerd, boot_ours, inside, lab_with_image
+from lib.docker_api.docker_programs import DOCKER, program, use_debian_13
 
 from pyswarm.common.daemon.free_memory import CHECK_SECONDS
 from pyswarm.deploy.lab.machine import LabHost
 from pyswarm.proto.paths import NodePaths
 
 AIMS = {"run_vs_docker": 0.35, "run16_vs_docker": 0.2, "ps500_vs_docker": 0.5, "logs_vs_docker": 0.5, "engine_mib": 25}
-DOCKER = (DEBIANS_CLIENT, "--config", f"{WORK}/config", "--host", f"unix://{SOCKET}")
 LINE = "x" * 99
 TIMEOUT_SECONDS = 1800.0
 
@@ -73,15 +64,19 @@ with socket.socket(socket.AF_UNIX) as listener:
 """A server that does no work: it queries the engine once and replays the cached response."""
 
 
+def client(socket: Path = SOCKET) -> tuple[str, ...]:
+    return (program("docker"), "--config", f"{WORK}/config", "--host", f"unix://{socket}")
+
+
 def docker(host: LabHost, *words: str) -> str:
-    return host.run(*DOCKER, *words, timeout_seconds=TIMEOUT_SECONDS).stdout
+    return host.run(*client(), *words, timeout_seconds=TIMEOUT_SECONDS).stdout
 
 
 def timed(
     host: LabHost, words: Sequence[str], *, repeats: int = 1, at_once: int = 1, socket: Path = SOCKET
 ) -> list[float]:
     """Return the seconds of each repetition of `docker …`."""
-    command = (sys.executable, "-S", "-c", TIME, str(repeats), str(at_once), *DOCKER[:-1], f"unix://{socket}", *words)
+    command = (sys.executable, "-S", "-c", TIME, str(repeats), str(at_once), *client(socket), *words)
     return [float(line) for line in host.run(*command, timeout_seconds=TIMEOUT_SECONDS).stdout.split()]
 
 
@@ -109,7 +104,7 @@ def engine_mib(host: LabHost) -> float:
 def fill(host: LabHost, containers: int) -> None:
     """Start sleeping containers. They are not measured, and are removed with the host."""
     script = 'count=$1; shift; seq "$count" | xargs -P 4 -I N "$@"'
-    run = (*DOCKER, "run", "-d", "--name", "sleeper-N", IMAGE, "sleep", "86400")
+    run = (*client(), "run", "-d", "--name", "sleeper-N", IMAGE, "sleep", "86400")
     host.run("sh", "-c", script, "sh", str(containers), *run, timeout_seconds=TIMEOUT_SECONDS)
     assert len(docker(host, "ps", "-q").split()) == containers
 
@@ -158,6 +153,7 @@ def main() -> None:
     chosen = options.parse_args()
     if os.geteuid() != 0:
         raise SystemExit("engine: needs root: the lab makes namespaces, mounts and cgroups")
+    use_debian_13(*DOCKER)
     with lab_with_image(hosts=2) as lab:
         hosts = boot_ours(lab, "m1", with_tls=False), boot_dockerd(lab, "m2")
         figures = measure(hosts, chosen.rounds, chosen.containers, chosen.log_mb)

@@ -1,4 +1,4 @@
-"""Benchmark image pull, push, save, and cached and uncached builds against Debian's docker.io and podman.
+"""Benchmark image pull, push, save, and cached and uncached builds against Debian 13's Docker.
 
 Each measurement is the whole command as a user types it, in interleaved rounds; figures are ratios of median wall
 times. The image has 240 MB in five layers, made of this machine's programs and libraries. It is pushed to an empty
@@ -11,7 +11,7 @@ dockerd's time when everything is cached, plus `cp`, `tar` and `sha256sum` for t
     python tests/bench/images.py --quick    # a minute: one round, a tenth of the image
     python tests/bench/images.py --only pull builds --no-peers
 
-Needs root, and the packages of `make test-prerequisites`. Everything it creates is removed again.
+Needs root, and the packages that `make bench-images` installs. Everything it creates is removed again.
 """
 
 import argparse
@@ -32,6 +32,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
+from lib.docker_api.docker_programs import DOCKER, use_debian_13
 from lib.images.build_host import write_files
 from lib.images.oci_images import make_image, oci_layout
 from lib.images.third_party_tools import ImageTools, Tool, image_makers
@@ -199,9 +200,11 @@ def main() -> None:
     parser.add_argument("--quick", action="store_true")
     parser.add_argument("--no-peers", action="store_true", help="without the benchmarks of several nodes")
     parser.add_argument("--only", nargs="+", choices=PARTS, default=PARTS, help="save and push include the pull")
-    options, times, began = parser.parse_args(), Times(), time.monotonic()
+    options = parser.parse_args()
+    use_debian_13(*DOCKER)
+    times, began = Times(), time.monotonic()
     with tempfile.TemporaryDirectory(prefix="psw-") as folder, image_makers(Path(folder)) as makers:
-        tools = [makers.ours, makers.docker, makers.podman] if {*options.only} != {"builds"} else []
+        tools = [makers.ours, makers.docker] if {*options.only} != {"builds"} else []
         if tools:
             _prepare_image(makers, 0.1 if options.quick else 1.0)
         context = _prepare_builds(makers)

@@ -1,4 +1,4 @@
-"""Benchmark the memory of a node's daemons against Debian's Docker Swarm: a manager and a worker of each.
+"""Benchmark the memory of a node's daemons against Debian 13's Docker Swarm: a manager and a worker of each.
 
     python tests/bench/memory.py [--tasks 20] [--rest SECONDS]
 
@@ -35,6 +35,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 sys.path.insert(0, str(Path(__file__).parent))
 
 from lib.applications import talker
+from lib.docker_api.docker_programs import DOCKER, use_debian_13
 from lib.docker_api.docker_swarm import ADDRESSES
 from lib.routes.haproxy import self_signed
 from lib.routes.route_lab import RouteLab
@@ -225,6 +226,7 @@ def main() -> int:
     options = parser.parse_args()
     if os.geteuid() != 0:
         raise SystemExit("memory: needs root: the lab makes namespaces, mounts and cgroups")
+    use_debian_13(*DOCKER)
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="mem-")))
         ours = PyswarmCluster(stack, folder)

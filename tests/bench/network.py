@@ -1,4 +1,4 @@
-"""Benchmark overlay networks against Debian's Docker Swarm: two nodes of each, on one switch.
+"""Benchmark overlay networks against Debian 13's Docker Swarm: two nodes of each, on one switch.
 
     python tests/bench/network.py [--rounds 5] [--only packets names …]
 
@@ -27,6 +27,7 @@ sys.path.insert(0, str(Path(__file__).parent))
 import network_joining
 import network_rules
 from lib.applications import talker
+from lib.docker_api.docker_programs import DOCKER, use_debian_13
 from lib.labs.cluster import Cluster, daemon_pid
 from lib.labs.startup import formed_lab
 from lib.network.connectivity import PORT, ConnectivityProbe
@@ -247,6 +248,7 @@ def main() -> None:
     chosen = options.parse_args()
     if os.geteuid() != 0:
         raise SystemExit("network: needs root: the lab makes namespaces, mounts and cgroups")
+    use_debian_13(*DOCKER)
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="nw-")))
         ours = PyswarmCluster(stack, folder)

@@ -38,7 +38,8 @@ import consensus_api
 import consensus_writes
 import memory
 from consensus_writes import Figures, Side
-from lib.docker_api.docker_hosts import DEBIANS_CLIENT, SOCKET, boot_dockerd, boot_ours, lab_with_image
+from lib.docker_api import docker_programs
+from lib.docker_api.docker_hosts import SOCKET, boot_dockerd, boot_ours, lab_with_image
 from lib.labs import release
 from lib.scale.managers import cpu_seconds
 
@@ -138,6 +139,8 @@ def daemons_from(prefix: Path) -> AbstractContextManager[object]:
 
 def compare_nodes(prefixes: Mapping[str, Path], *, rounds: int) -> Figures:
     programs = {side: str(prefix / "bin/pyswarm") for side, prefix in prefixes.items()}
+    docker_programs.use_debian_13(*docker_programs.DOCKER)
+    docker = docker_programs.program("docker")
     with lab_with_image(hosts=len(prefixes) + 1) as lab:
         names = iter(lab.hosts)
         hosts = {"docker": boot_dockerd(lab, next(names))}
@@ -147,7 +150,7 @@ def compare_nodes(prefixes: Mapping[str, Path], *, rounds: int) -> Figures:
         # The package's launchers name its installed path.
         hosts["package"].run("mount", "--no-mtab", "--bind", str(prefixes["package"].parent), str(HOME.parent))
         for side, host in hosts.items():
-            client = [DEBIANS_CLIENT, "--host", f"unix://{SOCKET}"] if side == "docker" else [programs[side]]
+            client = [docker, "--host", f"unix://{SOCKET}"] if side == "docker" else [programs[side]]
             cli.fill(host, *client, services=SERVICES, containers=CONTAINERS)
             cli.wait_for_containers(lab, host, *client, count=2 * SERVICES + CONTAINERS)
         figures = compare_commands(hosts, programs, rounds=rounds)
@@ -163,7 +166,7 @@ def compare_commands(hosts: Mapping[str, LabHost], programs: Mapping[str, str], 
         if case.name == "service_ls":
             pairs += [("clone", "release"), ("package", "release"), *((side, "docker") for side in programs)]
         commands = {side: cli.our_invocation(case, program) for side, program in programs.items()}
-        commands["docker"] = cli.docker_invocation(case, DEBIANS_CLIENT, SOCKET)
+        commands["docker"] = cli.docker_invocation(case, docker_programs.program("docker"), SOCKET)
         sides = sorted({side for pair in pairs for side in pair})
         for side in sides:
             cli.warm_up(hosts[side], commands[side], expected=case.expected)

@@ -1,4 +1,4 @@
-"""Benchmark our container runtime against crun, runc, podman and docker: lifecycle time and cost per container.
+"""Benchmark our container runtime against Debian 13's crun, runc and Docker: lifecycle time and cost per container.
 
 A lifecycle is create, start, wait and delete of busybox's `true` with seccomp, its own namespaces and limits: one `run`
 of each. Ours is four gRPC calls for a container as `run --rm` creates it, with an overlay and a log; the CLI runtimes
@@ -6,10 +6,10 @@ use a plain directory. Rounds are interleaved, so that machine load affects all 
 compare medians of the same rounds.
 
     python tests/bench/runtime.py            # about three minutes; the table, and one line of JSON at the end
-    python tests/bench/runtime.py --quick    # half a minute: few rounds, no podman and docker
+    python tests/bench/runtime.py --quick    # half a minute: few rounds, no Docker
     python tests/bench/runtime.py --only starts crowds    # parts of it
 
-Needs root, and the packages of `make test-prerequisites`. Everything it creates is removed again.
+Needs root, and the packages that `make bench-runtime` installs. Everything it creates is removed again.
 """
 
 import argparse
@@ -29,6 +29,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 
 import os
 
+from lib.docker_api.docker_programs import DOCKER, use_debian_13
 from lib.images.busybox import make_rootfs
 from lib.runtime import oci_peers
 from lib.runtime.listing_benchmark import listings
@@ -263,22 +264,17 @@ async def lives(bench: Bench) -> dict[str, float]:
     times = await full_lifecycles(bench.ours, bench.in_python, bench.peers, bench.effort)
     for key in ("pyswarm", "python only", *names):
         print(times.row(key, names), flush=True)
-    labels = {
-        "crun": "p1_vs_crun_181",
-        "runc": "p1_vs_runc_115",
-        "podman": "p1_vs_podman_run",
-        "docker": "p1_vs_docker_run",
-    }
+    labels = {"crun": "p1_vs_crun", "runc": "p1_vs_runc", "docker": "p1_vs_docker_run"}
     return {labels[name]: times.median("pyswarm") / times.median(name) for name in names} | {
-        "p1_ctypes_vs_crun_181": times.median("python only") / times.median("crun"),
-        "p1_p99_vs_crun_181": times.p99("pyswarm") / times.p99("crun"),
+        "p1_ctypes_vs_crun": times.median("python only") / times.median("crun"),
+        "p1_p99_vs_crun": times.p99("pyswarm") / times.p99("crun"),
     }
 
 
 async def throughput(bench: Bench) -> dict[str, float]:
     rates = await bursts(bench.ours, bench.peers, bench.effort)
     print(f"\n{WORKERS} at once: " + ", ".join(f"{name} {rate:.0f}/s" for name, rate in rates.items()), flush=True)
-    labels = {"crun": "p1_throughput_vs_crun_181", "docker": "p1_throughput_vs_docker"}
+    labels = {"crun": "p1_throughput_vs_crun", "docker": "p1_throughput_vs_docker"}
     return {label: rates["pyswarm"] / rates[name] for name, label in labels.items() if name in rates}
 
 
@@ -376,9 +372,8 @@ async def measure(effort: Effort, parts: Sequence[str], folder: Path) -> dict[st
             for lane in range(WORKERS):
                 peer.prepare(f"{peer.name}-{lane}")
         if effort.slow_every:
-            for kind in (oci_peers.Podman, oci_peers.Docker):
-                peers.append(kind(folder, layer, parent))
-                stack.callback(peers[-1].close)
+            peers.append(oci_peers.Docker(folder, layer, parent))
+            stack.callback(peers[-1].close)
         await ours.lifecycle(*oci_peers.CONFINED)
         for peer in peers:
             peer.run(f"{peer.name}-check", oci_peers.CONFINED)
@@ -392,9 +387,10 @@ async def measure(effort: Effort, parts: Sequence[str], folder: Path) -> dict[st
 
 def main() -> None:
     options = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    options.add_argument("--quick", action="store_true", help="few rounds, without podman and docker")
+    options.add_argument("--quick", action="store_true", help="few rounds, without Docker")
     options.add_argument("--only", nargs="+", choices=PARTS, default=list(PARTS), help="measure these parts alone")
     chosen = options.parse_args()
+    use_debian_13(*DOCKER, "crun")
     with tempfile.TemporaryDirectory(prefix="rt-") as folder:
         figures = asyncio.run(measure(QUICK if chosen.quick else FULL, chosen.only, Path(folder)))
     print(json.dumps({key: round(value, 3) for key, value in figures.items()}))
