@@ -55,7 +55,8 @@ def wait_until(workstation: Workstation, command: str) -> None:
 
 def test_one_message_lists_what_is_missing_and_one_command_adds_it(workstation):
     message = workstation.type(MAKE_LAB, fails=True)
-    assert re.findall(r"^  - (.*)", message, re.MULTILINE) == [
+    # Only Debian 12's minimal system has e2fsprogs.
+    assert re.findall(r"^  - (.*?)(?: e2fsprogs)?$", message, re.MULTILINE) == [
         "the packages busybox-static docker-registry haproxy slirp4netns uidmap",
         "65536 subordinate IDs in /etc/subuid",
         "65536 subordinate IDs in /etc/subgid",
