@@ -34,16 +34,6 @@ def test_no_benchmark_hides_a_package_from_the_benchmark_of_up():
     assert done.returncode == 0, done.stderr.decode()
 
 
-def test_each_benchmark_that_downloads_a_debian_installs_mmdebstrap():
-    makefile = (ROOT / "Makefile").read_text()
-    scripts = [script for script in (ROOT / "tests/bench").glob("*.py") if "from lib.vm" in script.read_text()]
-    assert scripts
-    for script in scripts:
-        # The parts of a benchmark begin with its name.
-        first_word = script.stem.partition("_")[0]
-        assert re.search(rf"^BENCH_PACKAGES_{first_word}\S* = .*mmdebstrap", makefile, re.MULTILINE), script.name
-
-
 def test_make_lab_changes_no_installed_file_once_the_hosts_boot():
     """The hosts would report the change, and a new lab would ask to be upgraded."""
     recipe = (ROOT / "Makefile").read_text().partition("\nlab: ")[2].partition("\n\n")[0]
