@@ -30,7 +30,7 @@ sys.path.insert(0, str(Path(__file__).parent))
 import consensus_failover
 import consensus_snapshot
 import consensus_writes
-from consensus_etcd import Etcd, build_client, etcd, missing
+from consensus_etcd import Etcd, build_client, etcd, etcd_version
 from consensus_group import Group, Process, group
 from lib.util.ports import free_port
 
@@ -276,8 +276,7 @@ def main() -> None:
         "--only", nargs="+", default=everything, choices=list(PARTS), help="the parts to run; api includes audit"
     )
     options = parser.parse_args()
-    if lacks := missing():
-        sys.exit(f"etcd or its Go client is missing. Install them: {lacks}")
+    print(f"peer: {etcd_version()}", flush=True)
     with tempfile.TemporaryDirectory(dir=Path.cwd()) as directory:
         bench = Bench(options, Path(directory))
         for part in options.only:

@@ -1,12 +1,12 @@
-"""The etcd baseline: three members of Debian's etcd on loopback with mutual TLS between them, and a Go client.
+"""The etcd baseline: three members of Debian 13's etcd on loopback with mutual TLS between them, and a Go client.
 
 The client (etcd_load.go) uses etcd's own library and is compiled here. Clients need mutual TLS only with
-`has_client_tls`. Needs the Debian packages etcd-server, golang-go and golang-etcd-server-dev.
+`has_client_tls`. etcd, that library and the Go compiler are downloaded with mmdebstrap.
 """
 
+import functools
 import json
 import os
-import shutil
 import signal
 import subprocess
 import time
@@ -17,24 +17,29 @@ from typing import Any
 
 from lib.pki.certificates import CertificateMaker
 from lib.util.ports import free_port
+from lib.vm.vm_image import Recipe, unpacked
 
 LOAD = Path(__file__).with_name("etcd_load.go")
-GO_SOURCES = "/usr/share/gocode"
-PACKAGES = "etcd-server golang-go golang-etcd-server-dev"
+ETCD = Recipe("trixie", "amd64", packages=("etcd-server", "golang-go", "golang-etcd-server-dev"))
+"""These programs also run on Debian 12. Both its own etcd and that of conda-forge are of the older series 3.4."""
 
 
-def missing() -> str:
-    """Return what must be installed first; "" when nothing is missing."""
-    there = shutil.which("etcd") and shutil.which("go") and Path(GO_SOURCES, "src/go.etcd.io/etcd/clientv3").is_dir()
-    return "" if there else f"apt-get install --no-install-recommends {PACKAGES}"
+@functools.cache
+def etcd_program() -> Path:
+    return unpacked(ETCD) / "usr/bin/etcd"
+
+
+def etcd_version() -> str:
+    return subprocess.check_output([etcd_program(), "--version"], text=True).splitlines()[0]
 
 
 def build_client(directory: Path, source: Path = LOAD) -> Path:
     """Compile a Go client; takes half a minute the first time."""
     client = directory / source.stem
     cache = Path.home() / ".cache" / "go-build"
-    environment = {**os.environ, "GO111MODULE": "off", "GOPATH": GO_SOURCES, "GOCACHE": str(cache)}
-    subprocess.run(["go", "build", "-o", str(client), str(source)], check=True, env=environment)
+    root = unpacked(ETCD)
+    settings = {"GO111MODULE": "off", "GOPATH": f"{root}/usr/share/gocode", "GOCACHE": str(cache), "GOROOT": ""}
+    subprocess.run([root / "usr/bin/go", "build", "-o", client, source], check=True, env=os.environ | settings)
     return client
 
 
@@ -66,7 +71,7 @@ class Etcd:
         certificates = self._certificates[name]
         everybody = ",".join(f"{other}=https://127.0.0.1:{port}" for other, _, port in self._members)
         command = [
-            "etcd", "--name", name, "--data-dir", str(self._directory / name),
+            str(etcd_program()), "--name", name, "--data-dir", str(self._directory / name),
             "--listen-client-urls", self.urls[place], "--advertise-client-urls", self.urls[place],
             "--listen-peer-urls", f"https://127.0.0.1:{peer}",
             "--initial-advertise-peer-urls", f"https://127.0.0.1:{peer}",

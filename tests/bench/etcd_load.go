@@ -18,8 +18,8 @@ import (
 	"syscall"
 	"time"
 
-	"go.etcd.io/etcd/clientv3"
-	"go.etcd.io/etcd/pkg/transport"
+	"go.etcd.io/etcd/client/pkg/transport"
+	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
 var (
