@@ -34,7 +34,8 @@ UNINTERRUPTED = trap '' INT;
 # $(STEP) TITLE COMMAND prints one line, and the command's output only if it fails.
 STEP = deploy/step.sh
 # The lock lists every dependency. Without --no-deps, Debian 12's pip ignores a pin if another package asks for its extra.
-PIP_INSTALL = $(PY) -m pip install --quiet --disable-pip-version-check --no-deps
+INSTALL_OPTIONS = --quiet --disable-pip-version-check --no-deps
+PIP_INSTALL = $(PY) -m pip install $(INSTALL_OPTIONS)
 # $(call beside,BACKGROUND,COMMAND) runs both at once and waits for both, also after Ctrl-C. It has the status of COMMAND.
 beside = trap : INT; $(1) & $(2); status=$$?; trap '' INT; wait; exit $$status
 
@@ -55,23 +56,35 @@ help:
 $(VENV)/pyvenv.cfg: FORCE
 	@$(PY) -c 'import pip' 2>/dev/null || \
 	  { deploy/install-prerequisites.sh && rm -f $(VENV)/bin/python* && \
-	    ($(UNINTERRUPTED) $(STEP) 'Creating $(VENV)' $$(realpath $$(command -v $(PYTHON))) -m venv $(VENV)); }
+	    ($(UNINTERRUPTED) $$(realpath $$(command -v $(PYTHON))) -m venv --without-pip $(VENV)); }
 
 .PHONY: FORCE
 
+# The locked pip reads an index three times as fast as Debian 12's. Python's own pip installs it, and runs from its wheel for
+# that, so it also repairs an interrupted installation. The folder is the distribution's, or else that of `ensurepip`.
+PYTHONS_PIP = $$($(PY) -c 'import ensurepip, glob, sysconfig; \
+  folders = sysconfig.get_config_var("WHEEL_PKG_DIR"), ensurepip.__path__[0] + "/_bundled"; \
+  print([wheel for folder in folders if folder for wheel in glob.glob(folder + "/pip-*.whl")][0])')/pip
+$(VENV)/.has-pip: $(VENV)/pyvenv.cfg requirements.lock
+	@$(PY) deploy/package/locked.py --only pip setuptools > $(VENV)/pip.lock
+	@$(STEP) 'Installing pip' $(PY) $(PYTHONS_PIP) install $(INSTALL_OPTIONS) --no-compile -r $(VENV)/pip.lock
+	@touch $@
+
 # pip uses one core, so bytecode is compiled beside it. As with pip, a file that does not compile is no error here.
-COMPILE = $(PY) -m compileall -qq -j 0
-$(VENV)/.ready: export INSTALL_DEPENDENCIES = \
-  $(call beside,$(COMPILE) $(TOP_LEVEL_PACKAGES),$(PIP_INSTALL) --no-compile -r $(VENV)/node.lock)
+COMPILE = nice $(PY) -m compileall -qq -j 0
+# PySyncObj has no wheel. In isolation, pip would build it with a setuptools whose hash it has not checked.
+$(VENV)/.ready: export INSTALL_DEPENDENCIES = $(call beside,$(COMPILE) $(TOP_LEVEL_PACKAGES),\
+  $(PIP_INSTALL) --no-compile --no-build-isolation -r $(VENV)/sdist.lock && $(PIP_INSTALL) --no-compile -r $(VENV)/node.lock)
 $(VENV)/.ready: export INSTALL_PYSWARM = \
-  $(call beside,$(COMPILE) $(VENV)/lib,$(PIP_INSTALL) --no-build-isolation -e .)
+  $(call beside,$(COMPILE) -x '/site-packages/(pip|setuptools)/' $(VENV)/lib,$(PIP_INSTALL) --no-build-isolation -e .)
 
 # An ordinary user may have built without a compiler. Root installs one and builds again.
 REBUILD := $(if $(wildcard manager/store/_untrack.*.so),,$(if $(IS_ROOT),FORCE))
-$(VENV)/.ready: $(REBUILD) $(VENV)/pyvenv.cfg pyproject.toml setup.py proto/packages.py requirements.lock agent_runtime/kernel/_executor.c agent_runtime/kernel/_init.c \
+$(VENV)/.ready: $(REBUILD) $(VENV)/.has-pip pyproject.toml setup.py proto/packages.py requirements.lock agent_runtime/kernel/_executor.c agent_runtime/kernel/_init.c \
   agent_runtime/kernel/_unlocked.c manager/store/_untrack.c
 	@deploy/install-prerequisites.sh
 	@$(PY) deploy/package/locked.py grpcio-tools > $(VENV)/node.lock
+	@$(PY) deploy/package/locked.py --only pysyncobj > $(VENV)/sdist.lock
 	@$(STEP) 'Installing Python packages' bash -c "$$INSTALL_DEPENDENCIES"
 	@$(UNINTERRUPTED) $(PY) proto/generate.py
 	@mkdir -p build/tree/pyswarm && for package in $(TOP_LEVEL_PACKAGES); do ln -sfn ../../../$$package build/tree/pyswarm/$$package; done
@@ -249,7 +262,7 @@ bench-%: test-prerequisites FORCE  ## Run the benchmark tests/bench/NAME.py, suc
 
 .PHONY: lock
 # Update requirements.lock from pyproject.toml.
-lock: $(VENV)/pyvenv.cfg
+lock: $(VENV)/.has-pip
 	@$(PY) -m pip install --quiet pip-tools
 	@pip-compile --quiet --all-extras --generate-hashes --no-emit-index-url --no-emit-trusted-host \
 	  --no-emit-find-links --allow-unsafe --strip-extras -o requirements.lock pyproject.toml

@@ -5,6 +5,7 @@
 """
 
 import compileall
+import os
 import platform
 import shutil
 from pathlib import Path
@@ -34,12 +35,16 @@ def data_files(top: str) -> list[str]:
 
 def packages() -> dict[str, str]:
     """Return {import path: folder} for every package."""
-    found = {"pyswarm": "toplevel"}
+    # The top-level ones come first: an editable build searches this list for a parent of each package.
+    found = {"pyswarm": "toplevel"} | {f"pyswarm.{top}": top for top in TOP_LEVEL_PACKAGES}
     for top in TOP_LEVEL_PACKAGES:
         for init in sorted((ROOT / top).rglob("__init__.py")):
             folder = init.parent.relative_to(ROOT).as_posix()
             found["pyswarm." + folder.replace("/", ".")] = folder
     return found
+
+
+PACKAGES = packages()
 
 
 class BuildWithProtocol(build_py):
@@ -100,7 +105,7 @@ class BuildWithInit(build_ext):
         """Return where it goes: beside the modules, and beside the sources where those are what runs."""
         module = EXECUTOR.name.rpartition(".")[0]
         built = Path(self.build_lib, *module.split("."), "pyswarm-init")
-        return [ROOT / packages()[module] / "pyswarm-init"] if self.editable_mode or self.inplace else [built]
+        return [ROOT / PACKAGES[module] / "pyswarm-init"] if self.editable_mode or self.inplace else [built]
 
     def get_outputs(self) -> list[str]:
         return [*super().get_outputs(), *(str(path) for path in self._inits() if path.exists())]
@@ -109,13 +114,14 @@ class BuildWithInit(build_ext):
 setup(
     version=GENERATOR["version"](),
     ext_modules=[] if IS_PURE else [EXECUTOR, UNLOCKED, UNTRACK],
-    packages=list(packages()),
-    package_dir=packages(),
+    packages=list(PACKAGES),
+    package_dir=PACKAGES,
     include_package_data=False,
     package_data={
         "": ["*.pyi", "py.typed", "*.json", "*.proto", "*.c"],
         "pyswarm.cli": data_files("cli"),  # the dashboard's static files, alert rules
         "pyswarm.deploy": data_files("deploy"),  # examples, units, templates, scripts
     },
+    options={"build_ext": {"parallel": os.cpu_count()}},
     cmdclass={"build_py": BuildWithProtocol, "build_ext": build_ext if IS_PURE else BuildWithInit},
 )

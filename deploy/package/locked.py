@@ -1,6 +1,7 @@
 """Print the entries of `requirements.lock` that a node needs, with hashes, omitting test and lint tools.
 
     python deploy/package/locked.py [NAME...]      also include NAME and its dependencies; `[dev]` names an extra
+    python deploy/package/locked.py --only NAME... only NAME and its dependencies
 
 There is a single lock file, so that nodes run the versions that were tested. This runs before anything is installed.
 """
@@ -48,8 +49,14 @@ def _project_name(requirement: str) -> str:
     return re.sub(r"[-_.]+", "-", _NAME.findall(requirement.partition("\n")[0])[0]).lower()
 
 
+def _requested_entries(root: Path, arguments: list[str]) -> str:
+    if arguments[:1] == ["--only"]:
+        return select_requirements((root / "requirements.lock").read_text(encoding="utf-8"), arguments[1:])
+    return node_requirements(root, arguments)
+
+
 if __name__ == "__main__":
     try:
-        sys.stdout.write(node_requirements(Path(__file__).resolve().parents[2], sys.argv[1:]))
+        sys.stdout.write(_requested_entries(Path(__file__).resolve().parents[2], sys.argv[1:]))
     except ValueError as error:
         sys.exit(str(error))
