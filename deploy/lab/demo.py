@@ -77,7 +77,7 @@ def deploy_example(lab: Lab) -> None:
     """Return once the example's page answers. Raises RuntimeError."""
     manager = lab.answering_manager()
     deploy = ["pyswarm", "stack", "deploy", "--quiet", "-c", str(EXAMPLE), STACK]
-    manager.run("env", f"WEB_PORT={LAB_UP_PORT}", *deploy, timeout_seconds=2 * STARTUP_SECONDS_MAX)
+    manager.run(*deploy, variables={"WEB_PORT": str(LAB_UP_PORT)}, timeout_seconds=2 * STARTUP_SECONDS_MAX)
     fetch(lab, manager.address, port=LAB_UP_PORT, timeout_seconds=60)
 
 

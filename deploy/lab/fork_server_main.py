@@ -70,6 +70,7 @@ def _write_number(status_pipe: int, number: int) -> None:
 
 def main() -> None:
     connection = socket.socket(fileno=int(sys.argv[1]))
+    gc.set_threshold(100_000)  # as the command does: imports create many objects but no garbage
     for package in (commands, transport):
         for module in walk_packages(package.__path__, f"{package.__name__}."):
             import_module(module.name)

@@ -205,8 +205,11 @@ class Lab:
         self.boot_hosts()
         self.join_hosts(report, address_pool=address_pool)
 
-    def join_hosts(self, report: Report, *, address_pool: str = "") -> None:
-        """Bring the running hosts into one cluster, and report the name of each that was outside."""
+    def join_hosts(self, report: Report, *, address_pool: str = "", managers_at_once: bool = False) -> None:
+        """Bring the running hosts into one cluster, and report the name of each that was outside.
+
+        Without `managers_at_once`, the managers become Raft members in the order of their names.
+        """
         hosts = [host for host in self.hosts.values() if host.name not in self.self_joining]
         if hosts and hosts[0].membership is None and not self.has_manager():
             init = ["pyswarm", "init", "--advertise-addr", hosts[0].address]
@@ -217,13 +220,12 @@ class Lab:
         self.wait_for_nodes([])
 
         joining = [host for host in hosts if host.membership is None]
+        in_order = [host for host in joining if host.plan.is_manager and not managers_at_once]
         with ThreadPoolExecutor(max_workers=4) as pool:
-            workers = pool.map(partial(self.join, report=report), [h for h in joining if not h.plan.is_manager])
-            # Managers join one at a time, because Raft allows only one membership change at once.
-            for host in joining:
-                if host.plan.is_manager:
-                    self.join(host, report)
-            list(workers)
+            joins = pool.map(partial(self.join, report=report), [host for host in joining if host not in in_order])
+            for host in in_order:
+                self.join(host, report)
+            list(joins)
         self.wait_for_nodes([host.name for host in hosts])
 
     def join(self, host: LabHost, report: Report) -> None:

@@ -99,18 +99,19 @@ def _start_cluster(lab: Lab, *, uplink: bool | None, warn: Report) -> None:
             control.seal(lab, warn)
         control.start_network(lab)
 
-    with ThreadPoolExecutor(max_workers=1) as pool:
+    with step("Booting the hosts") as report:
+        lab.boot_hosts(report)
+    if not lab.has_manager():
+        _require_no_stranded_workers(lab)
+        control.forget_context(lab)
+
+    with step("Forming the cluster") as report, ThreadPoolExecutor(max_workers=1) as pool:
+        # The boot has kept all cores busy, whereas the first manager's start leaves some idle.
         pushes = pool.submit(demo.push_missing_images, lab)
-        with step("Booting the hosts") as report:
-            lab.boot_hosts(report)
-        if not lab.has_manager():
-            _require_no_stranded_workers(lab)
-            control.forget_context(lab)
-        with step("Forming the cluster") as report:
-            lab.join_hosts(report, address_pool=ADDRESS_POOL)
-            for host in lab.hosts.values():
-                host.wait_for_runtime()
-            pushes.result()
+        lab.join_hosts(report, address_pool=ADDRESS_POOL, managers_at_once=True)
+        for host in lab.hosts.values():
+            host.wait_for_runtime()
+        pushes.result()
 
 
 def _require_no_stranded_workers(lab: Lab) -> None:

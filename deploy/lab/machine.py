@@ -5,7 +5,7 @@ import os
 import signal
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import IO, NamedTuple
@@ -278,18 +278,19 @@ class LabHost:
         timeout_seconds: float = 60.0,
         check: bool = True,
         input: str | None = None,
+        variables: Mapping[str, str] | None = None,
     ) -> subprocess.CompletedProcess[str]:
-        """Run a command on the host and return it with its output as text."""
-        result = self._run(arguments, timeout_seconds, input)
+        """Run a command on the host and return it with its output as text. `variables` add to its environment."""
+        result = self._run(arguments, timeout_seconds, input, {**self.environment(), **(variables or {})})
         if check and result.returncode != 0:
             text = f"{result.stdout}{result.stderr}".strip()
             raise CommandFailed(f"{self.name}: `{' '.join(arguments)}` exited with {result.returncode}:\n{text}")
         return result
 
     def _run(
-        self, arguments: Sequence[str], timeout_seconds: float, input: str | None
+        self, arguments: Sequence[str], timeout_seconds: float, input: str | None, environment: Mapping[str, str]
     ) -> subprocess.CompletedProcess[str]:
-        command, environment = self.command(arguments), self.environment()
+        command = self.command(arguments)
         if arguments[0] == "pyswarm" and self.init is not None:
             return self.commands.run(
                 arguments[1:],
