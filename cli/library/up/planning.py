@@ -169,9 +169,9 @@ class _DeployPlanner:
             deploy = replace(deploy, services=self._selection.labels.add_late(deploy.services, replaced))
 
         summary = await self._with_warnings(summary, services=services, specs=specs, from_managers=planned.warnings)
-        summary = await self._with_details(summary)
+        summary, point = await asyncio.gather(self._with_details(summary), self._predict_point(deploy, planned))
         return ProjectPlan(
-            summary=replace(summary, restore_point=await self._predict_point(deploy, planned)),
+            summary=replace(summary, restore_point=point),
             request=self._request,
             deploy=replace(deploy, unchanged_since=planned.version),
             specs=specs,
