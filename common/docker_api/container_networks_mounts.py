@@ -1,18 +1,16 @@
 """A container's networks, ports and mounts in Docker's JSON, shared by inspect and list (pure)."""
 
-import re
 from collections.abc import Iterable, Mapping
 from itertools import islice
 from typing import Any, Final
 
 from pyswarm.common.docker_api.container_state import ContainerView
-from pyswarm.common.values.container_name import EXPOSE_LABEL
+from pyswarm.common.values.container_name import EXPOSE_LABEL, EXPOSED_PORTS
 from pyswarm.proto.v1 import local_pb2, types_pb2
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 Json = dict[str, Any]
 
-EXPOSED_PORTS: Final = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?(?:/(tcp|udp|sctp))?")
 _EXPOSED_PORTS_MAX: Final = 1024
 _BUILT_IN: Final = ("bridge", "host", "none")
 _DEFAULT_ENDPOINT: Final = local_pb2.StandaloneEndpoint()

@@ -1,5 +1,6 @@
 """Derive a container's display name and its task in the same way in every component (pure)."""
 
+import re
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
@@ -13,6 +14,8 @@ COMPOSE_NAME_LABEL: Final = "pyswarm.task.compose-name"
 """The name that Compose would give the container. The tasks that follow each other in a slot all have it."""
 EXPOSE_LABEL: Final = "com.pyswarm.compose.expose"
 """The container's exposed ports and port ranges, separated by commas."""
+EXPOSED_PORTS: Final = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?(?:/(tcp|udp|sctp))?")
+"""Matches one of them."""
 
 
 def container_name(container_id: str, config: "ContainerConfig") -> str:

@@ -88,6 +88,14 @@ def test_an_everyday_command_imports_little(root: Path, line: str, expected: str
     assert len(own(modules)) <= modules_max
 
 
+@pytest.mark.long
+def test_up_does_not_import_what_only_some_projects_need() -> None:
+    modules = imports_of("up", "--help", expected="Compose project")
+    features = ("cli.client.storage.volumes", "cli.library.projects.running.exits", "common.docker_api.container_state")
+    assert "pyswarm.cli.library.up.attempt" in modules
+    assert modules & {"cryptography", *(f"pyswarm.{name}" for name in features)} == set()
+
+
 def test_help_imports_little() -> None:
     modules = imports_of("--help", expected="Manage services")
     assert modules & (UNUSED_BY_HELP | {"msgspec"}) == set()

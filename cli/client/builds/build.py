@@ -11,18 +11,22 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import Any, BinaryIO, cast
+from typing import TYPE_CHECKING, Any, BinaryIO, cast
 
 from pyswarm.cli.client.builds.ssh_agent import Agent, converse
 from pyswarm.cli.client.local.local_socket import is_served
 from pyswarm.cli.client.local.runtime import CHUNK_BYTES, runtime_channel
 from pyswarm.cli.settings import Settings
+from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.common.concurrency.timeouts import time_limit
 from pyswarm.common.dockerfile.patterns import walk
 from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.proto.errors import FailedPrecondition, Internal, SwarmError, Unavailable
 from pyswarm.proto.v1 import build_pb2 as pb
-from pyswarm.proto.v1 import build_pb2_grpc, local_pb2, local_pb2_grpc, runtime_pb2
+from pyswarm.proto.v1 import local_pb2, runtime_pb2
+
+if TYPE_CHECKING:
+    from pyswarm.proto.v1 import build_pb2_grpc, local_pb2_grpc
 
 _ENTRIES_PER_MESSAGE = 2000
 _QUEUE_SIZE = 8
@@ -66,7 +70,7 @@ class Offered:
 
 
 def builder_of(channel: Any) -> "build_pb2_grpc.BuilderAsyncStub":
-    return cast("build_pb2_grpc.BuilderAsyncStub", build_pb2_grpc.BuilderStub(channel))
+    return cast("build_pb2_grpc.BuilderAsyncStub", service_stub(channel, pb, "Builder"))
 
 
 async def build_image(
@@ -187,7 +191,7 @@ async def _lend_network(settings: Settings, network: str, exit_stack: AsyncExitS
     if not is_served(socket):
         raise Unavailable("cannot provide a network for the build: this node's worker is not running", remedy=remedy)
     channel = await exit_stack.enter_async_context(open_unix_channel(socket))
-    stub = local_pb2_grpc.LocalNetworksStub(channel)
+    stub: local_pb2_grpc.LocalNetworksAsyncStub = service_stub(channel, local_pb2, "LocalNetworks")
     call = stub.LendNetwork(local_pb2.LendNetworkRequest(network=network))
     exit_stack.callback(call.cancel)
     try:

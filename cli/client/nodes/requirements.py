@@ -1,15 +1,19 @@
 """Pre-flight check: ask the managers which services require something that their nodes lack or do not allow."""
 
 from collections.abc import Sequence
-from typing import cast
+from typing import TYPE_CHECKING
 
 from pyswarm.cli.client.control import ControlClient
+from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.common.specs.log_settings import log_driver_warnings
 from pyswarm.common.specs.privileges import task_privileges
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.spec import ServiceSpec, mounts_of
-from pyswarm.proto.v1 import needs_pb2, needs_pb2_grpc, types_pb2
+from pyswarm.proto.v1 import needs_pb2, types_pb2
+
+if TYPE_CHECKING:
+    from pyswarm.proto.v1 import needs_pb2_grpc
 
 TIMEOUT_SECONDS = 5.0
 """The managers wait 3 s for unresponsive nodes."""
@@ -29,7 +33,7 @@ async def _ask_managers(control: ControlClient, specs: Sequence[ServiceSpec], *,
     relevant = [spec for spec in specs if _has_requirements(spec)]
     if not relevant:
         return ()
-    stub = cast("needs_pb2_grpc.NeedsAsyncStub", needs_pb2_grpc.NeedsStub(control.channel))
+    stub: needs_pb2_grpc.NeedsAsyncStub = service_stub(control.channel, needs_pb2, "Needs")
     request = needs_pb2.ListUnmetNeedsRequest(
         services=[to_message(spec, types_pb2.ServiceSpec) for spec in relevant], only_volumes=only_volumes
     )
@@ -43,7 +47,7 @@ async def passed_over(
     control: ControlClient, specs: Sequence[ServiceSpec]
 ) -> tuple[dict[str, tuple[str, ...]], list[str]]:
     """Return the Compose keys that the cluster will ignore, by service, and their warnings. Raises SwarmError."""
-    stub = cast("needs_pb2_grpc.NeedsAsyncStub", needs_pb2_grpc.NeedsStub(control.channel))
+    stub: needs_pb2_grpc.NeedsAsyncStub = service_stub(control.channel, needs_pb2, "Needs")
     request = needs_pb2.ListPassedOverRequest(services=[to_message(spec, types_pb2.ServiceSpec) for spec in specs])
     services = (await stub.ListPassedOver(request, timeout=_CHECK_TIMEOUT_SECONDS)).services
     return {item.service: tuple(item.keys) for item in services}, [item.warning for item in services]

@@ -10,13 +10,13 @@ from pyswarm.cli.compose.conventions.shared_namespaces import container_name_of,
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.reader import Section
 from pyswarm.cli.compose.trees import nodes_at, services_of, text_at
-from pyswarm.common.docker_api.container_networks_mounts import EXPOSED_PORTS
 from pyswarm.common.specs.compose_labels import (
     NAME_LABEL,
     SERVICE_LABEL,
     is_stacks_own_name,
     spec_labels,
 )
+from pyswarm.common.values.container_name import EXPOSED_PORTS
 from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, container_names, containers_of
 

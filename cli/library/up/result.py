@@ -1,6 +1,6 @@
 """The result of `pyswarm up`: wait for the routes, find the URLs, and describe it as JSON."""
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -8,7 +8,6 @@ from msgspec import Struct
 
 from pyswarm.cli import notices
 from pyswarm.cli.client.control import ControlClient
-from pyswarm.cli.client.storage.volumes import VolumesClient
 from pyswarm.cli.contexts.addresses import parse_address
 from pyswarm.cli.contexts.selection import selected_context
 from pyswarm.cli.library.progress import Progress
@@ -23,7 +22,7 @@ from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.services.ports import route_url
 from pyswarm.cli.view.services.project_addresses import Endpoint, endpoints_of
 from pyswarm.cli.view.services.routes import RouteOverview, RouteReport
-from pyswarm.cli.view.volumes.cluster_volumes import conversion_failure
+from pyswarm.common.module_table import load_entry
 from pyswarm.common.rules.convergence.verdict import FAILING_STATES, failing_warning
 from pyswarm.common.specs.storage.cluster_volumes import has_cluster_mount
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
@@ -34,6 +33,8 @@ if TYPE_CHECKING:
 
 _ROUTE_WAIT_SECONDS: Final = 60.0
 """The first route of a cluster also waits for the pull of the proxy's image."""
+
+_FindFailure = Callable[[ControlClient, Collection[str]], Awaitable[SwarmError | None]]
 
 
 class RehearsedStep(NamedTuple):
@@ -97,7 +98,9 @@ async def finish(
 
     has_volumes = any(has_cluster_mount(service.spec.task_template) for service in services)
     if has_volumes and options.wait:
-        failure = conversion_failure(await VolumesClient(client).reports(), names)
+        # Loaded on first use: few projects have cluster volumes.
+        find_failure: _FindFailure = load_entry(".cluster_volumes:find_failed_conversion", "pyswarm.cli.library.up")
+        failure = await find_failure(client, names)
         if failure is not None:
             return UpResult(plan.summary, "failed", error=failure)
 

@@ -4,7 +4,7 @@ commands/compose/foreground.py carries it out. docs/contributing/decisions/compo
 """
 
 from collections.abc import Collection, Mapping, Sequence
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -15,12 +15,14 @@ from pyswarm.cli.compose.deploy import has_restart_setting
 from pyswarm.cli.compose.document import Scalar
 from pyswarm.cli.compose.reader import did_you_mean
 from pyswarm.cli.compose.trees import services_of, text_node, with_entries, with_services, without_keys
-from pyswarm.cli.library.projects.running.exits import ContainerExit
 from pyswarm.cli.library.projects.selection import with_referenced
 from pyswarm.cli.records import StackDeploy
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.model.health import HealthReason, ServiceHealth
 from pyswarm.proto.model.spec import ServiceSpec
+
+if TYPE_CHECKING:
+    from pyswarm.cli.library.projects.running.exits import ContainerExit
 
 _CANNOT_START: Final = (HealthReason.BLOCKED, HealthReason.UNSCHEDULABLE, HealthReason.NO_MATCHING_NODE)
 _FAILS: Final = (HealthReason.KEEPS_EXITING, HealthReason.GIVEN_UP, HealthReason.JOB_FAILED)
@@ -93,7 +95,7 @@ def with_reruns(deploy: StackDeploy, ended: Sequence[ServiceSpec]) -> StackDeplo
     )
 
 
-def aborts(exit: ContainerExit, options: ForegroundOptions, *, steps: Collection[str]) -> bool:
+def aborts(exit: "ContainerExit", options: ForegroundOptions, *, steps: Collection[str]) -> bool:
     """`steps` are the keys of the services that others wait for to complete: their success begins the run."""
     is_expected = options.abort_on_container_failure or (exit.key in steps and exit.key != options.exit_code_from)
     return bool(exit.code) or not is_expected
@@ -105,7 +107,7 @@ def blocked_service(healths: Mapping[str, ServiceHealth], *, awaited: Collection
     return next(failing, None) or next((name for name, h in healths.items() if h.reason in _CANNOT_START), None)
 
 
-def final_status(exits: Sequence[ContainerExit], cause: ContainerExit | None, exit_code_from: str) -> int:
+def final_status(exits: Sequence["ContainerExit"], cause: "ContainerExit | None", exit_code_from: str) -> int:
     """`cause` is the exit that has aborted the run. Raises FailedPrecondition if the tests gave no result."""
     if not exit_code_from:
         return cause.code if cause else 0
