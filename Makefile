@@ -249,15 +249,14 @@ $(VENV)/.ready-for-docs: $(VENV)/pyvenv.cfg requirements.lock | $(VENV)/.ready
 
 # Each prints a table, and as its last line one JSON object of named figures. Its script describes its peer and options.
 BENCH_PACKAGES_volumes = rsync
-BENCH_PACKAGES_sync-volumes = mmdebstrap qemu-system-x86
-BENCH_PACKAGES_encryption = mmdebstrap qemu-system-x86 wireguard-tools
-BENCH_PACKAGES_peers = mmdebstrap
+BENCH_PACKAGES_sync-volumes = qemu-system-x86
+BENCH_PACKAGES_encryption = qemu-system-x86 wireguard-tools
 BENCH_PACKAGES_routes = wrk
-BENCH_PACKAGES_consensus = golang-go golang-etcd-server-dev
 BENCH_PACKAGES_scheduler = golang-go golang-google-grpc-dev $(patsubst %,golang-github-%-dev,docker-go-events docker-go-metrics \
   gogo-protobuf hashicorp-go-memdb pkg-errors sirupsen-logrus stretchr-testify)
+# mmdebstrap and patchelf fetch the peers from Debian 13.
 bench-%: test-prerequisites FORCE  ## Run the benchmark tests/bench/NAME.py, such as bench-scheduler
-	@$(if $(BENCH_PACKAGES_$*),deploy/install-prerequisites.sh $(BENCH_PACKAGES_$*))
+	@deploy/install-prerequisites.sh mmdebstrap patchelf $(BENCH_PACKAGES_$*)
 	@$(PY) tests/run_with_cleanup.py $(PY) tests/bench/$(subst -,_,$*).py $(OPTIONS)
 
 .PHONY: lock
