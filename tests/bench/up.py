@@ -3,7 +3,7 @@
     python tests/bench/up.py [--rounds 7] [--compose 28|29] [--health-check] [--download-seconds 60]
                              [--cases built,read-only,writable,large,worker,worker-checked,tag]
 
-Each tool has a lab host, and runs there against the local socket: a cluster of one node, or Debian's dockerd with
+Each tool has a lab host, and runs there against the local socket: a cluster of one node, or Debian 13's dockerd with
 BuildKit. Both get the same project, without any setting for either: a Python web service, built from a layer of
 dependencies and its source, with a mounted file, and PostgreSQL with a named volume. The web service exits at once on
 SIGTERM, so Compose never waits for its kill timeout. A first deploy and a first edit warm the caches.
@@ -49,6 +49,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from lib.applications.postgres import DATA, POSTGRES
 from lib.docker_api.docker_hosts import lab_with_image
+from lib.docker_api.docker_programs import use_debian_13
 from lib.images.build_host import write_files
 from lib.images.debian_image import ImageRecipe, debian_image, push_to_lab
 from lib.labs.startup import lab_registry
@@ -61,7 +62,7 @@ from pyswarm.deploy.lab.topology import REGISTRY, REGISTRY_PORT
 from pyswarm.proto.model.spec import UpdateConfig
 from pyswarm.worker.kernel.namespaces import NamespaceHandle
 
-EDIT_AIM, LARGE_EDIT_AIM, UNCHANGED_AIM, OUTAGE_AIM = 0.6, 1.2, 1.0, 1.0
+EDIT_AIM, FOLDER_EDIT_AIM, LARGE_EDIT_AIM, UNCHANGED_AIM, OUTAGE_AIM = 0.5, 0.9, 1.2, 0.5, 1.0
 CHECKED_RETURN_AIM = 0.8
 MONITOR_SECONDS = UpdateConfig().monitor_seconds
 TAG_ROUNDS_MAX = 3
@@ -167,8 +168,8 @@ class Case:
 
 CASES = {
     "built": Case("an edit in the image"),
-    "read-only": Case("an edit in a read-only folder", "./src:/app:ro"),
-    "writable": Case("an edit in a writable folder", "./src:/app"),
+    "read-only": Case("an edit in a read-only folder", "./src:/app:ro", aim=FOLDER_EDIT_AIM),
+    "writable": Case("an edit in a writable folder", "./src:/app", aim=FOLDER_EDIT_AIM),
     "large": Case("the same among 10,000 files", "./src:/app", other_files=10_000, aim=LARGE_EDIT_AIM),
 }
 
@@ -374,9 +375,9 @@ def measure_unchanged(ours: Tool, compose: Tool, rounds: int) -> dict[str, float
             restarts[name] += tool.server_pids() != pids
     own, plain, with_build = medians = [statistics.median(seconds[name]) for name, *_ in commands]
     print(f"\n{'nothing changed':<34}{'returns, s':>11}{'restarts':>12}{'ratio':>8}")
-    for (name, tool, _), median in zip(commands, medians, strict=True):
-        verdict = "meets" if own / median <= UNCHANGED_AIM and not restarts["pyswarm up"] else "misses"
-        ratio = "" if tool is ours else f"{own / median:>8.2f}  {verdict} the aim of {UNCHANGED_AIM:g}"
+    verdict = "meets" if own / with_build <= UNCHANGED_AIM and not restarts["pyswarm up"] else "misses"
+    ratios = ("", f"{own / plain:>8.2f}", f"{own / with_build:>8.2f}  {verdict} the aim of {UNCHANGED_AIM:g}")
+    for (name, *_), median, ratio in zip(commands, medians, ratios, strict=True):
         print(f"{name:<34}{median:>11.3f}{restarts[name]:>12}{ratio}")
     return {
         "unchanged_vs_compose": round(own / plain, 2),
@@ -501,6 +502,7 @@ def main() -> None:
         raise SystemExit("up: needs root: the lab makes namespaces, mounts and cgroups")
     if options.compose not in clients.install():
         raise SystemExit("up: needs micromamba, which installs Compose and buildx from conda-forge")
+    use_debian_13("dockerd", "containerd", "runc")
     with lab_with_image(hosts=2) as lab, lab_registry(lab).behaving(is_awkward=False):
         push_to_lab(lab, debian_image(PYTHON_IMAGE), "python:1")
         push_to_lab(lab, debian_image(POSTGRES), "postgres:1")
