@@ -144,7 +144,7 @@ def _prepare_disk(folder: Path, *, suite: str, commit: str) -> Path:
 
 
 def _recipe(suite: str, clone: Path) -> vm_image.Recipe:
-    requirements = node_requirements(clone, ["grpcio-tools", "[test]"])
+    requirements = node_requirements(clone, ["pip", "grpcio-tools", "[test]"])
     lock = cached("requirements", requirements, lambda folder: (folder / "requirements.txt").write_text(requirements))
 
     listing = [clone / "deploy/install-prerequisites.sh", "--list", "--node", "--lab", "--tutorial", "--tests"]
