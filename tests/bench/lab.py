@@ -36,7 +36,7 @@ def measure_round(clone: Path) -> dict[str, float]:
     seconds = {"build": timed("make", "--no-print-directory", "-C", clone, "xterm")}
 
     def lab(*arguments: str) -> float:
-        return timed(clone / ".venv/bin/pyswarm", "lab", *arguments, "--name", f"bench-{os.getpid()}")
+        return timed(clone / ".venv/bin/pyswarm", "lab", *arguments, "--name", f"bench{os.getpid():x}")
 
     try:
         seconds["fresh_clone"] = seconds["build"] + lab("up", "--no-uplink")
