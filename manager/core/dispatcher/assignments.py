@@ -31,6 +31,7 @@ from pyswarm.proto.model.data_locations import StorageKind, UseState
 from pyswarm.proto.model.logins import Login
 from pyswarm.proto.model.networks import FloatingAssignment, MetadataAccess
 from pyswarm.proto.model.objects import Cluster, Config, Node, Revision, Secret, Service, Task
+from pyswarm.proto.model.releases import Stack
 from pyswarm.proto.model.spec import (
     ConfigReference,
     SecretReference,
@@ -53,6 +54,13 @@ class AssignedTask(Struct, frozen=True):
     revision: Revision
     in_place: tuple[str, ...] = ()
     metadata_access: MetadataAccess = MetadataAccess.DENIED
+
+
+class LogScope(Struct, frozen=True):
+    """What a task's log is found by, also once its service is gone: its stack, and the release that it starts under."""
+
+    stack: str
+    release: int
 
 
 class Dependency(Struct, frozen=True):
@@ -296,25 +304,23 @@ def _may_change_in_place(assigned: AssignedTask) -> bool:
     return bool(has_files or assigned.revision.ports)
 
 
-def stacks_of_new_tasks(snapshot: Snapshot, tasks: Iterable[AssignedTask]) -> dict[str, str]:
-    """Return, by task id, the stack that each task's log still belongs to once its service is gone."""
-    new_tasks = (assigned.task for assigned in tasks if assigned.task.state <= TaskState.ASSIGNED)
-    services = {task.id: snapshot.service(task.service_id) for task in new_tasks}
-    return {task_id: service.stack for task_id, service in services.items() if service is not None and service.stack}
+def log_scopes_of_new_tasks(snapshot: Snapshot, tasks: Iterable[AssignedTask]) -> dict[str, LogScope]:
+    """Return them by task id, for the tasks that belong to a stack."""
+    scopes = {}
+    for assigned in tasks:
+        task = assigned.task
+        service = snapshot.service(task.service_id) if task.state <= TaskState.ASSIGNED else None
+        if service is not None and (stack := service.stack):
+            scopes[task.id] = LogScope(stack, _release_of(snapshot.stack(stack), assigned.revision))
+    return scopes
 
 
-def releases_of_new_tasks(snapshot: Snapshot, tasks: Iterable[AssignedTask]) -> dict[str, int]:
-    """Return, by task id, the release of its stack that each task starts under. Its log is found by that number."""
-    numbers = {}
-    for assigned in (assigned for assigned in tasks if assigned.task.state <= TaskState.ASSIGNED):
-        service = snapshot.service(assigned.task.service_id)
-        stack = snapshot.stack(service.stack) if service is not None and service.stack else None
-        if stack is None or (status := stack.status_of(stack.current)) is None:
-            continue
-        # A release that is under way may not have reached this service yet.
-        is_older = not status.is_finished and assigned.revision.created_at < status.submitted_at
-        numbers[assigned.task.id] = stack.baseline.number if is_older and stack.baseline else stack.current
-    return numbers
+def _release_of(stack: Stack | None, revision: Revision) -> int:
+    if stack is None or (status := stack.status_of(stack.current)) is None:
+        return 0
+    # A release that is under way may not have reached this service yet.
+    is_older = not status.is_finished and revision.created_at < status.submitted_at
+    return stack.baseline.number if is_older and stack.baseline else stack.current
 
 
 def _replaced_files(template: TaskSpec) -> list[SecretReference | ConfigReference]:

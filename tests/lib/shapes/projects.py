@@ -21,7 +21,7 @@ from pyswarm.manager.api.access.stack_locks import check_stack_locks
 from pyswarm.manager.api.explain.downtime import is_down_while_replaced
 from pyswarm.manager.api.explain.host_folders import found_folders, paths_to_survey
 from pyswarm.manager.api.explain.stacks import explain_stack
-from pyswarm.manager.core.dispatcher.assignments import AssignedTask, releases_of_new_tasks, stacks_of_new_tasks
+from pyswarm.manager.core.dispatcher.assignments import AssignedTask, log_scopes_of_new_tasks
 from pyswarm.manager.core.orchestrator.ended_files import version_before_release
 from pyswarm.manager.core.orchestrator.reconcile import reconcile
 from pyswarm.manager.core.orchestrator.stopping import reconcile_stopped
@@ -164,12 +164,12 @@ def _stack_in_release(services: Iterable[Service]) -> Stack:
     return Stack("shop", history=(ReleaseStatus(2),), current=2, rollout=Rollout(2), baseline=baseline)
 
 
-@shape(releases_of_new_tasks, "a node gets a task of every service")
+@shape(log_scopes_of_new_tasks, "a node gets a task of every service")
 def _(size: int) -> Work:
     services = _sharing(size)
     snapshot = snapshot_of(services, [_stack_in_release(services)])
     tasks = [AssignedTask(task, a_revision(service)) for service in services for task in replicas(service, 1)]
-    return lambda: (releases_of_new_tasks(snapshot, tasks), stacks_of_new_tasks(snapshot, tasks))
+    return lambda: log_scopes_of_new_tasks(snapshot, tasks)
 
 
 @shape(version_before_release, "the last service of a large release")

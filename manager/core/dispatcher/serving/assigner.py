@@ -16,8 +16,7 @@ from pyswarm.manager.core.dispatcher.assignments import (
     Assignments,
     assignments_of,
     difference,
-    releases_of_new_tasks,
-    stacks_of_new_tasks,
+    log_scopes_of_new_tasks,
     with_final_updates,
 )
 from pyswarm.manager.core.dispatcher.networks.sent_networks import SentNetworks
@@ -150,8 +149,7 @@ class Assigner:
             changed,
             network_update,
             wants_receipt,
-            releases=releases_of_new_tasks(table.snapshot, changed.update),
-            stacks=stacks_of_new_tasks(table.snapshot, changed.update),
+            log_scopes=log_scopes_of_new_tasks(table.snapshot, changed.update),
         )
         if self._resume_digests:
             message = replace(

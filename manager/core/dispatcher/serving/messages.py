@@ -12,7 +12,7 @@ from msgspec import Struct
 
 from pyswarm.common.specs.storage.image_mounts import merges_of
 from pyswarm.common.values.required_volume import RequiredVolume
-from pyswarm.manager.core.dispatcher.assignments import AssignedTask, AssignmentDiff
+from pyswarm.manager.core.dispatcher.assignments import AssignedTask, AssignmentDiff, LogScope
 from pyswarm.manager.core.dispatcher.networks.sent_networks import NOTHING, PendingUpdate
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.confinement import OF_THE_NODE
@@ -53,10 +53,8 @@ class PendingMessage(Struct, frozen=True):
     digests: Mapping[str, int] = {}
     is_resumed: bool = False
     stored_statuses: tuple[int, ...] = ()
-    releases: Mapping[str, int] = {}
-    """The releases of the new tasks among `changed`, by task id. An agent keeps the first one that it gets."""
-    stacks: Mapping[str, str] = {}
-    """Their stacks, likewise."""
+    log_scopes: Mapping[str, LogScope] = {}
+    """Those of the new tasks among `changed`, by task id. An agent keeps the first one that it gets."""
 
     @property
     def is_complete(self) -> bool:
@@ -198,8 +196,8 @@ def _parts(pending: PendingMessage, specs: EncodedSpecs, kinds: Collection[str])
         assignment = part.assignments.assigned.add().task
         assignment.CopyFrom(specs.of(assigned))
         assignment.task.CopyFrom(to_message(assigned.task, types_pb2.Task))
-        assignment.release = pending.releases.get(assigned.task.id, 0)
-        assignment.stack = pending.stacks.get(assigned.task.id, "")
+        if (scope := pending.log_scopes.get(assigned.task.id)) is not None:
+            assignment.stack, assignment.release = scope.stack, scope.release
         tasks += 1
     for task_id in changed.remove:
         part.assignments.withdrawn.add(kind="task", id=task_id)
