@@ -7,7 +7,7 @@ tasks, for the details of each slot. slot_health.py judges each slot, and has th
 from collections import Counter, defaultdict
 from collections.abc import Container, Generator, Iterable, Mapping, Sequence
 from itertools import chain, islice
-from operator import attrgetter
+from operator import attrgetter, countOf
 from typing import Final
 
 from msgspec import Struct
@@ -32,6 +32,11 @@ _SLOTS_PER_STEP: Final = 100
 
 _AGE: Final = attrgetter("attempt", "created_at", "id")
 """Clients get no `attempt`, and order a slot's tasks by their creation times."""
+
+_REASON: Final = attrgetter("reason")
+
+_STARTING_STATE, _STARTING_REASON = HealthState.STARTING, HealthReason.STARTING
+"""Python 3.11 takes 50 ns to look up an enum member, and these are needed for each task that starts."""
 
 _SLOT_MESSAGES: Final[Mapping[HealthReason, str]] = {
     HealthReason.KEEPS_EXITING: "exiting soon after each start",
@@ -96,11 +101,11 @@ def assess_in_steps(
         sorted_tasks.add(batch)
         yield
 
-    slots = []
+    slots, is_global = [], service.spec.mode.global_mode is not None
     for count, key in enumerate(sorted_tasks.others, start=1):
         if members := sorted_tasks.take_slot(key):
             slot = assess_slot(service, members, ports, lost_node_ids=lost_node_ids, now=now)
-            if not _is_vacated(service, slot):
+            if not (is_global and _is_vacated(slot)):
                 slots.append(slot)
         if count % _SLOTS_PER_STEP == 0:
             yield
@@ -185,6 +190,9 @@ class _SortedTasks:
         A steady task that shares its slot with another live task leaves `steady`, and is assessed with that one.
         """
         members = self.others[key]
+        if len(members) == 1 and key not in self.steady and members[0].is_live:
+            return members
+
         if any(task.is_live for task in members):
             if key in self.steady:
                 members.append(self.steady.pop(key))
@@ -195,19 +203,19 @@ class _SortedTasks:
         return sorted(members, key=_AGE)
 
 
-def _is_vacated(service: Service, slot: SlotHealth) -> bool:
+def _is_vacated(slot: SlotHealth) -> bool:
     """Whether a global service has left a node without a replacement, as when a paused node comes back from an outage.
 
     If the node should have a task, the desired count shows that one is missing.
     """
     is_final = slot.reason in (HealthReason.EXITED, HealthReason.GIVEN_UP, HealthReason.UPDATE_PAUSED)
-    return service.spec.mode.global_mode is not None and not slot.task.is_wanted and not is_final
+    return not slot.task.is_wanted and not is_final
 
 
 def _service_health(service: Service, facts: Assessment, desired: int, ports: PortCheck, now: float) -> ServiceHealth:
     is_job = service.spec.mode.is_job
     serving = len(facts.steady) + sum(slot.is_serving for slot in facts.slots)
-    exited = sum(slot.reason is HealthReason.EXITED for slot in facts.slots)
+    exited = countOf(map(_REASON, facts.slots), HealthReason.EXITED)
     completed = exited if is_job else min(exited, desired)
 
     # A job's desired count already leaves out its completed slots.
@@ -279,9 +287,9 @@ def _troubled_health(troubled: Sequence[SlotHealth], serving: int, desired: int,
 
 def _slot_message(slot: SlotHealth) -> str:
     """A task that the scheduler has refused counts as starting for `PENDING_SECONDS`, but nothing is starting it."""
-    is_refused = slot.reason is HealthReason.STARTING and slot.task.state is TaskState.PENDING and slot.task.status.err
-    if is_refused:
-        return "waiting for a node"
+    if slot.reason is _STARTING_REASON:
+        is_refused = slot.task.status.err and slot.task.state is TaskState.PENDING
+        return "waiting for a node" if is_refused else _SLOT_MESSAGES[slot.reason]
 
     if slot.reason is HealthReason.KEEPS_EXITING and (last := slot.restarts.last) is not None:
         if last.state is TaskState.REJECTED:
@@ -376,7 +384,7 @@ def _job_health(service: Service, troubled: Sequence[SlotHealth], serving: int, 
 
 
 def _is_starting(slot: SlotHealth) -> bool:
-    return slot.state is HealthState.STARTING
+    return slot.state is _STARTING_STATE
 
 
 def _is_recent_failure(service: Service, task: Task, now: float) -> bool:

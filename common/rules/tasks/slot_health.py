@@ -43,6 +43,11 @@ STARTING_SECONDS: Final = 300.0
 PAUSED_UPDATES: Final = (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED)
 _ENDED_UPDATES: Final = (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)
 
+_PENDING, _RUNNING, _COMPLETED = TaskState.PENDING, TaskState.RUNNING, HealthState.COMPLETED
+_READY: Final = HealthState.SERVING, HealthReason.READY
+_STARTING: Final = HealthState.STARTING, HealthReason.STARTING
+"""Python 3.11 takes 50 ns to look up an enum member, and these are needed for each young task."""
+
 
 class Restarts(Struct, frozen=True, gc=False):
     """The tasks of one version that ended by themselves, in a row, up to a slot's newest task.
@@ -63,8 +68,15 @@ class Restarts(Struct, frozen=True, gc=False):
         return self.tracker.crashes
 
     @property
+    def has_any(self) -> bool:
+        return bool(self.tracker.unplanned_exits or self.tracker.crashes)
+
+    @property
     def last(self) -> TaskExit | None:
         return self.tracker.last_exit if self.count else None
+
+
+_NO_RESTARTS: Final = Restarts()
 
 
 class SlotHealth(Struct, frozen=True, gc=False):
@@ -91,6 +103,9 @@ def assess_slot(
     service: Service, tasks: Sequence[Task], ports: PortCheck, *, lost_node_ids: Container[str], now: float
 ) -> SlotHealth:
     """`tasks` are those of one slot, oldest first."""
+    if len(tasks) == 1 and tasks[0].earlier is None and tasks[0].is_live:
+        return _assess_first_task(service, tasks, ports, lost_node_ids, now)
+
     live = [task for task in tasks if task.is_live]
     task = live[-1] if live else tasks[-1]
     restarts = _restarts(service, tasks, task)
@@ -112,12 +127,25 @@ def assess_slot(
 
 def is_ready(task: Task) -> bool:
     """Whether a task runs, is wanted and passes its readiness check, and so gets new connections."""
-    return task.status.state is TaskState.RUNNING and task.is_wanted and not task.status.is_shut
+    return task.status.state is _RUNNING and task.is_wanted and not task.status.is_shut
 
 
 def stable_at(task: Task) -> float:
     """Return when a running task will have run for `STABLE_SECONDS`."""
     return _running_since(task) + STABLE_SECONDS
+
+
+def _assess_first_task(
+    service: Service, tasks: Sequence[Task], ports: PortCheck, lost_node_ids: Container[str], now: float
+) -> SlotHealth:
+    """Assess a slot that has no history to read, as all have while a large cluster fills."""
+    (task,) = tasks
+    if is_ready(task) and task.node_id not in lost_node_ids:
+        state, reason, since = _ready_state(tasks, _NO_RESTARTS, ports, now)
+        return SlotHealth(state, reason, since, task, tasks, _NO_RESTARTS, ports.serves_any(task), True, task.node_id)
+    state, reason, since = _waiting_state(service, tasks, task, _NO_RESTARTS, lost_node_ids, now)
+    is_filled = state is _COMPLETED
+    return SlotHealth(state, reason, since, task, tasks, _NO_RESTARTS, False, is_filled, task.node_id)
 
 
 def _restarts(service: Service, tasks: Sequence[Task], task: Task) -> Restarts:
@@ -127,7 +155,7 @@ def _restarts(service: Service, tasks: Sequence[Task], task: Task) -> Restarts:
     if has_exited(task):
         tracker = tracker_after(service, tracker, task, now=task.status.timestamp)
     elif not (task.is_live or is_node_fault(task)):
-        return Restarts()
+        return _NO_RESTARTS
 
     exits = [t for t in reversed(attempts) if t.spec_version == task.spec_version and is_unplanned_exit(service, t)]
     exits = exits[: tracker.unplanned_exits]
@@ -156,11 +184,14 @@ def _final_state(service: Service, last: Task) -> tuple[HealthState, HealthReaso
 def _ready_state(
     ready: Sequence[Task], restarts: Restarts, ports: PortCheck, now: float
 ) -> tuple[HealthState, HealthReason, float]:
-    task = next((task for task in ready if not ports.unserved(task)), ready[0])
+    for task in ready:
+        if not ports.unserved(task):
+            if restarts.has_any and now < stable_at(task):
+                return HealthState.SERVING, HealthReason.RESTARTED, _running_since(task)
+            return *_READY, _running_since(task)
+
+    task = ready[0]
     since = _running_since(task)
-    if not ports.unserved(task):
-        has_restarted = (restarts.count or restarts.crashes) and now < stable_at(task)
-        return HealthState.SERVING, HealthReason.RESTARTED if has_restarted else HealthReason.READY, since
     if now - since < PORT_WAIT_SECONDS:
         return HealthState.STARTING, HealthReason.PORT_NOT_SERVED, since
     state = HealthState.DEGRADED if ports.serves_any(task) else HealthState.DOWN
@@ -171,26 +202,28 @@ def _waiting_state(
     service: Service, tasks: Sequence[Task], task: Task, restarts: Restarts, lost_node_ids: Container[str], now: float
 ) -> tuple[HealthState, HealthReason, float]:
     """Return the state of a slot that has no ready task, and is neither given up nor in a crash loop."""
-    since = task.created_at if task.state < TaskState.RUNNING else task.status.timestamp
-    waited_seconds = now - max(since, task.status.timestamp, task.start_after)
-    if task.state is TaskState.RUNNING and task.status.is_shut:
+    status = task.status
+    since = task.created_at if status.state < _RUNNING else status.timestamp
+    waited_seconds = now - max(since, status.timestamp, task.start_after)
+    if status.is_shut and status.state is _RUNNING:
         state = HealthState.STARTING if waited_seconds < STARTING_SECONDS else HealthState.DOWN
         return state, HealthReason.NOT_READY, max(since, task.updated_at)
     last_exit = restarts.tracker.last_exit
     has_run = last_exit.state is TaskState.COMPLETE if last_exit else FIRST_START_LABEL in service.spec.labels
     if has_run and is_periodic(service) and now < task.start_after:
-        return HealthState.COMPLETED, HealthReason.SCHEDULED, last_exit.ended_at if last_exit else task.status.timestamp
-    since = restarts.last.ended_at if restarts.last else since
-    if task.state <= TaskState.PENDING and waited_seconds >= PENDING_SECONDS and not waits_for_volume_operation(task):
+        return HealthState.COMPLETED, HealthReason.SCHEDULED, last_exit.ended_at if last_exit else status.timestamp
+    since = last_exit.ended_at if last_exit and restarts.count else since
+    if status.state <= _PENDING and waited_seconds >= PENDING_SECONDS and not waits_for_volume_operation(task):
         return HealthState.DOWN, HealthReason.UNSCHEDULABLE, since
     if waited_seconds >= STARTING_SECONDS:
         return HealthState.DOWN, HealthReason.START_OVERDUE, since
-    if restarts.count or restarts.crashes:
+    if restarts.has_any:
         is_soon = task.start_after - now < STARTING_SECONDS  # a restart delay may last for a day
         return HealthState.STARTING if is_soon else HealthState.DOWN, HealthReason.RESTARTING, since
-    if any(t.attempt >= task.attempt - 1 and _is_on_lost_node(t, lost_node_ids) for t in tasks[-2:]):
-        return HealthState.STARTING, HealthReason.NODE_LOST, since
-    return HealthState.STARTING, HealthReason.STARTING, since
+    for recent in tasks[-2:]:
+        if _is_on_lost_node(recent, lost_node_ids) and recent.attempt >= task.attempt - 1:
+            return HealthState.STARTING, HealthReason.NODE_LOST, since
+    return *_STARTING, since
 
 
 def _is_on_lost_node(task: Task, lost_node_ids: Container[str]) -> bool:

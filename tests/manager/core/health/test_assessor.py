@@ -2,9 +2,10 @@
 
 from collections.abc import Callable
 from functools import partial
+from itertools import product
 
 import pytest
-from lib.specs.builders import a_node, a_service_spec
+from lib.specs.builders import a_node, a_service, a_service_spec, a_task
 from lib.worlds.world import World
 from msgspec.structs import replace
 
@@ -13,6 +14,7 @@ from pyswarm.manager.core.health.assessor import Assessor
 from pyswarm.manager.core.health.counts import service_counts
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.codec.messages import from_message, to_message
+from pyswarm.proto.model.attempts import EarlierAttempts
 from pyswarm.proto.model.health import ServiceHealth
 from pyswarm.proto.model.objects import FIRST_START_LABEL, Listeners, Task
 from pyswarm.proto.model.spec import CronSchedule, Dependency, PortConfig, ReplicatedJob, RestartPolicy, UpdateConfig
@@ -22,6 +24,7 @@ from pyswarm.proto.model.states import (
     NodeState,
     RestartCondition,
     StartCondition,
+    TaskState,
     UpdateOrder,
 )
 from pyswarm.proto.v1 import types_pb2
@@ -309,3 +312,20 @@ def test_a_migrated_periodic_service_misses_nothing_before_its_first_run() -> No
     world.create(replace(spec, labels={FIRST_START_LABEL: f"{world.clock.now() + 7200:.0f}"}, task_template=template))
     world.run_for(1800)
     assert verdict(world) == ("completed", "scheduled", 0, 0)
+
+
+def test_a_slots_first_task_is_judged_like_one_with_an_empty_history() -> None:
+    served = replace(a_service(), ports=(PortConfig(target_port=80, published_port=80),))
+    periodic = a_service(labels={FIRST_START_LABEL: "1"}, restart=RestartPolicy(delay_seconds=3600))
+    states = (TaskState.PENDING, TaskState.ASSIGNED, TaskState.RUNNING)
+    cases = product((served, periodic), states, (False, True), (None, Listeners()), ((), ("n1",)), (1, 20, 400))
+
+    for service, state, is_shut, listeners, lost_node_ids, now in cases:
+        task = a_task(node="n1", state=state, start_after=10)
+        task = replace(task, status=replace(task.status, is_shut=is_shut, listeners=listeners))
+        first, later = (
+            assess(service, [each], desired=1, lost_node_ids=lost_node_ids, now=now)
+            for each in (task, replace(task, earlier=EarlierAttempts()))
+        )
+        assert first.health == later.health
+        assert first.slots == [replace(slot, task=task, live=[task]) for slot in later.slots]
