@@ -252,6 +252,7 @@ BENCH_PACKAGES_volumes = rsync
 BENCH_PACKAGES_sync-volumes = qemu-system-x86
 BENCH_PACKAGES_encryption = qemu-system-x86 wireguard-tools
 BENCH_PACKAGES_routes = wrk
+BENCH_PACKAGES_failover = vde-switch vde-wirefilter
 BENCH_PACKAGES_scheduler = golang-go golang-google-grpc-dev $(patsubst %,golang-github-%-dev,docker-go-events docker-go-metrics \
   gogo-protobuf hashicorp-go-memdb pkg-errors sirupsen-logrus stretchr-testify)
 # mmdebstrap and patchelf fetch the peers from Debian 13.
