@@ -93,6 +93,9 @@ def _acquire_node_lock(paths: NodePaths) -> None:
 
 
 def main() -> None:
+    # The daemons inherit the mask, and pyswarmd controls them with signals.
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())
+
     options = {
         "--validate": {"action": "store_true", "help": "check config.toml and exit"},
         "--can-notify": {"action": "store_true", "help": "exit with status 0: this version supports sd_notify"},

@@ -31,3 +31,13 @@ def test_starting_a_program_does_not_run_the_fork_handlers_of_grpc():
     command = [sys.executable, "-c", _START_A_PROGRAM_BESIDE_A_SERVER]
     done = subprocess.run(command, env=environment, capture_output=True, text=True, check=True, timeout=30)
     assert [line for line in done.stderr.splitlines() if "fork_posix" in line or "PrepareFork" in line] == []
+
+
+def test_pyswarmd_unblocks_the_signals_that_its_parent_has_blocked():
+    """Its daemons inherit the mask, and a worker that misses SIGWINCH never learns that its node has joined."""
+    program = (
+        "import signal; from pyswarm.worker.node import main;"
+        "signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGWINCH, signal.SIGTERM]);"
+        "main(); print(len(signal.pthread_sigmask(signal.SIG_BLOCK, ())))"
+    )
+    assert subprocess.check_output([sys.executable, "-c", program, "--can-notify"], text=True, timeout=30) == "0\n"
