@@ -1,15 +1,18 @@
 """A UDP server that calls its client back, as in SIP, does so from the address and port that the client called."""
 
+import asyncio
 import socket
-import time
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
 from lib.network.mesh_machines import Machines, ask, set_sysctl, socket_in
+from lib.util.timeouts import eventually
 
 from pyswarm.proto.model.network_views import Share
+from pyswarm.worker.kernel import namespaces
+from pyswarm.worker.kernel.conntrack import Conntrack
 from pyswarm.worker.network.firewall import rules
 
 pytestmark = [pytest.mark.kernel, pytest.mark.long]
@@ -26,6 +29,14 @@ def machines(tmp_path: Path) -> Iterator[Machines]:
         yield made
     finally:
         made.end()
+
+
+def wait_until_a_new_flow_of_the_host_expires(host: Path, address: str) -> None:
+    with socket_in(host, address, socket.SOCK_DGRAM, port=TARGET) as own:
+        own.sendto(b"own", (address, TARGET))
+        own.recv(16)
+    with closing(namespaces.within(host, Conntrack)) as conntrack:
+        asyncio.run(eventually(lambda: not conntrack.entries(TARGET)))
 
 
 def test_a_callback_keeps_the_called_address_after_the_hosts_own_udp_timeout(machines: Machines):
@@ -50,7 +61,7 @@ def test_a_callback_keeps_the_called_address_after_the_hosts_own_udp_timeout(mac
                     client.recv(16)
                 calls.append((client, address, caller))
 
-        time.sleep(HOST_TIMEOUT_SECONDS + 0.2)
+        wait_until_a_new_flow_of_the_host_expires(machines.nodes[0].path, machines.nodes[0].address)
         for client, address, caller in calls:
             server.sendto(b"invite", caller)
             assert client.recvfrom(16)[1][:2] == (address, PUBLISHED)
