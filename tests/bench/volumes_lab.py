@@ -67,7 +67,8 @@ class VolumeBench:
     def create_database(self, name: str, *, driver: str, on: str = "m1") -> None:
         options = ("--name", name, "--restart-delay=1s", "--update-monitor=1s", f"--publish={PORTS[name]}:{PORT}")
         mount = f"--mount=source={name},target={DATA},volume-driver={driver}"
-        self.pyswarm("service", "create", "-d", *options, mount, self.image, on=on)
+        # A default backup would run during the measurements, and before the one that is timed as the first.
+        self.pyswarm("service", "create", "-d", *options, mount, "--label=com.pyswarm.backup=off", self.image, on=on)
 
     def wait_for_databases(self, on: str = "m1") -> None:
         def answer() -> bool:
