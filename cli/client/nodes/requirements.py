@@ -33,12 +33,11 @@ async def _ask_managers(control: ControlClient, specs: Sequence[ServiceSpec], *,
     relevant = [spec for spec in specs if _has_requirements(spec)]
     if not relevant:
         return ()
-    stub: needs_pb2_grpc.NeedsAsyncStub = service_stub(control.channel, needs_pb2, "Needs")
     request = needs_pb2.ListUnmetNeedsRequest(
         services=[to_message(spec, types_pb2.ServiceSpec) for spec in relevant], only_volumes=only_volumes
     )
     try:
-        return (await stub.ListUnmetNeeds(request, timeout=TIMEOUT_SECONDS)).warnings
+        return (await needs_stub(control).ListUnmetNeeds(request, timeout=TIMEOUT_SECONDS)).warnings
     except SwarmError:
         return ()
 
@@ -47,10 +46,14 @@ async def passed_over(
     control: ControlClient, specs: Sequence[ServiceSpec]
 ) -> tuple[dict[str, tuple[str, ...]], list[str]]:
     """Return the Compose keys that the cluster will ignore, by service, and their warnings. Raises SwarmError."""
-    stub: needs_pb2_grpc.NeedsAsyncStub = service_stub(control.channel, needs_pb2, "Needs")
     request = needs_pb2.ListPassedOverRequest(services=[to_message(spec, types_pb2.ServiceSpec) for spec in specs])
-    services = (await stub.ListPassedOver(request, timeout=_CHECK_TIMEOUT_SECONDS)).services
+    services = (await needs_stub(control).ListPassedOver(request, timeout=_CHECK_TIMEOUT_SECONDS)).services
     return {item.service: tuple(item.keys) for item in services}, [item.warning for item in services]
+
+
+def needs_stub(control: ControlClient) -> "needs_pb2_grpc.NeedsAsyncStub":
+    stub: needs_pb2_grpc.NeedsAsyncStub = service_stub(control.channel, needs_pb2, "Needs")
+    return stub
 
 
 def _has_requirements(spec: ServiceSpec) -> bool:

@@ -6,11 +6,12 @@ system directory that holds no data, gets `create_source`, so that every node cr
 
 import posixpath
 from collections.abc import Collection, Mapping, Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from pyswarm.cli.client.control import ControlClient
+from pyswarm.cli.client.nodes.requirements import needs_stub
 from pyswarm.cli.compose.containers.companions import map_container_tables
 from pyswarm.cli.compose.conventions.model import Project
 from pyswarm.cli.compose.document import Table
@@ -18,7 +19,6 @@ from pyswarm.cli.compose.reader import Section
 from pyswarm.cli.library.projects.mounts import MountKind
 from pyswarm.cli.library.projects.mounts.file_names import is_file_name
 from pyswarm.cli.library.projects.summary import MountSummary, Summary
-from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.common.rules.storage.host_folders import (
     DOCKER_ROOT,
     FOLDER_LABEL,
@@ -33,9 +33,6 @@ from pyswarm.proto.model.objects import HostFolder
 from pyswarm.proto.model.spec import Mount, ServiceSpec, map_mounts, mounts_of
 from pyswarm.proto.model.states import FolderState, MountType
 from pyswarm.proto.v1 import needs_pb2, types_pb2
-
-if TYPE_CHECKING:
-    from pyswarm.proto.v1 import needs_pb2_grpc
 
 _TIMEOUT_SECONDS: Final = 30.0
 _NEVER_CREATED: Final = ("/dev", "/proc", "/sys", DOCKER_ROOT)
@@ -57,10 +54,9 @@ async def find_folders(client: ControlClient, specs: Sequence[ServiceSpec]) -> S
     asked = [spec for spec in specs if any(map(host_path, mounts_of(spec.task_template)))]
     if not asked:
         return ()
-    stub: needs_pb2_grpc.NeedsAsyncStub = service_stub(client.channel, needs_pb2, "Needs")
     request = needs_pb2.ListHostFoldersRequest(services=[to_message(spec, types_pb2.ServiceSpec) for spec in asked])
     try:
-        return (await stub.ListHostFolders(request, timeout=_TIMEOUT_SECONDS)).folders
+        return (await needs_stub(client).ListHostFolders(request, timeout=_TIMEOUT_SECONDS)).folders
     except PermissionDenied:
         return ()  # the plan refuses an operator's mounts
 
