@@ -32,13 +32,12 @@ def service_response(
 ) -> Json:
     """Return a service's JSON. `replicas` is the current count, which autoscaling may have changed."""
     spec = spec_for_client(service.spec, service.as_sent, insert_defaults=insert_defaults)
-    if replicas is not None and service.spec.mode.replicated is not None:
-        spec["Mode"]["Replicated"]["Replicas"] = replicas
     if not has_all_fields:
         without(spec, _NOT_PUBLIC)
     previous_spec = None if service.previous_spec is None else docker_spec(service.previous_spec)
 
-    result = service_json(service, networks, specs=(spec, spec if service.is_update_repeated else previous_spec))
+    specs = spec, spec if service.is_update_repeated else previous_spec
+    result = service_json(service, networks, replicas=replicas, specs=specs)
     if not result["Endpoint"]["Ports"]:
         del result["Endpoint"]["Ports"]
     # Service discovery, as in Prometheus and Traefik, must not find addresses that only the proxy can reach.

@@ -40,6 +40,8 @@ def service_json(
     if specs is None:
         specs = spec_json(service.spec), None if service.previous_spec is None else spec_json(service.previous_spec)
     spec, previous_spec = specs
+    if replicas is not None and service.spec.mode.replicated is not None:
+        spec["Mode"]["Replicated"]["Replicas"] = replicas
 
     result: Json = {
         **meta_json(service),
@@ -47,8 +49,6 @@ def service_json(
         "PreviousSpec": previous_spec,
         "Endpoint": {"Spec": _endpoint(service.spec), "Ports": published_json(service.ports)},
     }
-    if replicas is not None and service.spec.mode.replicated is not None:
-        result["Spec"]["Mode"] = {"Replicated": {"Replicas": replicas}}
     if service.virtual_addresses:
         result["Endpoint"]["VirtualIPs"] = [
             {"NetworkID": item.network_id, "Addr": with_prefix(item.address, networks.get(item.network_id))[0]}
