@@ -212,7 +212,7 @@ def _waiting_state(
     has_run = last_exit.state is TaskState.COMPLETE if last_exit else FIRST_START_LABEL in service.spec.labels
     if has_run and is_periodic(service) and now < task.start_after:
         return HealthState.COMPLETED, HealthReason.SCHEDULED, last_exit.ended_at if last_exit else status.timestamp
-    since = last_exit.ended_at if last_exit and restarts.count else since
+    since = restarts.last.ended_at if restarts.last else since
     if status.state <= _PENDING and waited_seconds >= PENDING_SECONDS and not waits_for_volume_operation(task):
         return HealthState.DOWN, HealthReason.UNSCHEDULABLE, since
     if waited_seconds >= STARTING_SECONDS:
