@@ -41,7 +41,7 @@ def one_volume(snapshot: Snapshot, name: str, node: str) -> ManagedVolume:
     else:
         check_is_directory(snapshot, name, "")
         raise NotFound(
-            f"no service has used a volume {name}, so the managers do not know its node",
+            f"the managers know of no volume {name}: it was removed, or no service has used it",
             remedy="`pyswarm volume ls --nodes` lists all volumes. Name the node of an unused one with --node.",
         )
     return record_for(snapshot, name, node_id, nodes.get(node_id, ""))
