@@ -119,6 +119,8 @@ class RoomModel:
                 self._verdicts.check("a replacement keeps its room", fits, violation)
 
     def _check_stop(self, snapshot: Snapshot, stopped: Task) -> None:
+        if snapshot.service(stopped.service_id) is None:
+            return  # nothing replaces the tasks of a removed service, although they may end in separate commits
         live = [task for task in tasks_of(snapshot, replica_of(stopped)) if task.is_live]
         if not live or any(map(_is_placed, live)) or not is_open(snapshot.node(stopped.node_id)):
             return
