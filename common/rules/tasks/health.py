@@ -304,7 +304,8 @@ def _slot_cause(slot: SlotHealth, ports: PortCheck) -> tuple[str, str]:
     task = slot.task
     if slot.reason is HealthReason.PORT_NOT_SERVED and task.status.listeners and (unserved := ports.unserved(task)):
         return describe_unserved(unserved, task.status.listeners), task.id
-    if slot.restarts.last and not (task.is_live and task.status.err):
+    has_own_cause = task.is_live and (task.status.err or slot.reason is HealthReason.NOT_READY)
+    if slot.restarts.last and not has_own_cause:
         return slot.restarts.last.cause, slot.restarts.last.task_id
     if task.is_live:
         return task.status.err or wait_reason(task), task.id

@@ -17,6 +17,7 @@ from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.model.attempts import EarlierAttempts
 from pyswarm.proto.model.health import ServiceHealth
 from pyswarm.proto.model.objects import FIRST_START_LABEL, Listeners, Task
+from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.spec import CronSchedule, Dependency, PortConfig, ReplicatedJob, RestartPolicy, UpdateConfig
 from pyswarm.proto.model.states import (
     Availability,
@@ -231,6 +232,16 @@ def test_a_task_that_fails_its_readiness_check_does_not_serve() -> None:
     world.run_for(600)
     set_status(world, world.running("web")[0], is_shut=True)
     assert verdict(world) == ("degraded", "not-ready", 1, 1)
+
+
+def test_a_task_that_stops_being_ready_is_not_explained_by_its_predecessors_exit() -> None:
+    world = running()
+    world.fail(world.running("web")[0])
+    world.run_for(50)
+    (task,) = world.running("web")
+    reason = ReasonCode.NOT_READY.of(output="no answer")
+    set_status(world, task, is_shut=True, reason=reason, message="not ready: no answer")
+    assert (health(world).cause, health(world).task_id) == ("not ready: no answer", task.id)
 
 
 def test_a_task_gets_a_minute_to_open_its_port() -> None:
