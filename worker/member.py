@@ -170,7 +170,6 @@ class NativeMember:
             runtime=runtime.channel,
             allows_privileged=declared.allowance.privileged,
             client_attached=self._agent.client_attached,
-            note_pause=self._agent.note_pause,
             builds=BuildSupport(paths.worker_socket, self._layers.fetch_base_image),
         )
         self._member: ClusterMember = ClusterMember(

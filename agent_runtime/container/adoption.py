@@ -84,7 +84,7 @@ class Adoption:
         else:
             entry.pidfd = discovery.pidfd
             if self.cgroups.is_frozen(discovery.record.id):
-                self.inventory.apply(entry, Paused())
+                self.inventory.apply(entry, Paused(paused_by_user=True))  # a backup's freeze has been thawed
             self.exit_handler.follow_up(entry, Action.WATCH)
 
     async def _reclaim_terminal(self, entry: Entry) -> None:

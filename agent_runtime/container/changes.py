@@ -84,6 +84,7 @@ class Paused(StateChange, frozen=True):
     """All of the container's processes are frozen."""
 
     paused: bool = True
+    paused_by_user: bool = False
 
 
 class Unpaused(StateChange, frozen=True):

@@ -118,6 +118,8 @@ class ContainerRecord(msgspec.Struct, frozen=True):
     tuning: types.Tuning | None = None
     """The tuning set by the latest update; None if that of the request still applies."""
     paused: bool = False
+    paused_by_user: bool = False
+    """The latest pause was not the freeze of a backup."""
     oom_kills: int = 0
     health: pb.ContainerHealth | None = None
     """The last reported health; None if the container has no health check."""
@@ -237,6 +239,7 @@ class ContainerRecord(msgspec.Struct, frozen=True):
             etc_directory=self.etc_directory,
             apparmor_profile=self.apparmor_profile,
             has_files=self.has_files,
+            paused_by_user=self.paused and self.paused_by_user,
         )
         if self.tuning is not None:
             message.config.tuning.CopyFrom(self.tuning)

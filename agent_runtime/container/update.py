@@ -36,7 +36,7 @@ class ContainerUpdater:
 
         async def pause(entry: Entry) -> None:
             action_for(entry.record, Request.PAUSE)
-            await self.set_frozen(entry, frozen=True)
+            await self.set_frozen(entry, frozen=True, by_user=True)
 
         return await self._locks.run_locked(container_id, pause)
 
@@ -48,7 +48,7 @@ class ContainerUpdater:
 
         return await self._locks.run_locked(container_id, unpause)
 
-    async def set_frozen(self, entry: Entry, *, frozen: bool) -> None:
+    async def set_frozen(self, entry: Entry, *, frozen: bool, by_user: bool = False) -> None:
         """Pause or unpause a container whose lock the caller holds."""
         name = entry.record.id
         try:
@@ -61,7 +61,7 @@ class ContainerUpdater:
                 f"container {name} cannot be paused: {error}",
                 remedy="One of its processes is stuck in the kernel, for example in file I/O; try again later.",
             ) from error
-        self._inventory.apply(entry, Paused() if frozen else Unpaused())
+        self._inventory.apply(entry, Paused(paused_by_user=by_user) if frozen else Unpaused())
         if entry.record.phase is (Phase.PAUSED if frozen else Phase.RUNNING):
             self._inventory.events.emit("pause" if frozen else "unpause", entry.record)
 

@@ -280,10 +280,6 @@ class Agent:
         controller = self._controllers.get(task_id)
         return nullcontext() if controller is None or controller.client is None else controller.client.attached()
 
-    def note_pause(self, task_id: str) -> None:
-        if (controller := self._controllers.get(task_id)) is not None:
-            controller.note_pause()
-
     def has_ended(self, task_id: str) -> bool:
         controller = self._controllers.get(task_id)
         return controller is None or controller.status.state.is_terminal

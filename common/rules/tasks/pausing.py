@@ -1,4 +1,4 @@
-"""How a task reports that `compose pause` has frozen it: as not ready, so that it gets no connections (pure)."""
+"""How a task reports that a user has paused it: as not ready, so that it gets no connections (pure)."""
 
 from typing import Final
 

@@ -64,7 +64,8 @@ async def test_a_pause_outlives_the_daemon(host: RuntimeHost) -> None:
     await pause(host, "box")
     await host.kill_daemon()
     await host.start_daemon()
-    assert (await host.get("box")).state == pb.CONTAINER_PAUSED
+    adopted = await host.get("box")
+    assert (adopted.state, adopted.paused_by_user) == (pb.CONTAINER_PAUSED, True)
     await unpause(host, "box")
     await (await ask(host, "box"))
     assert (await host.follow_until("box", "heard"))[-1] == "heard"

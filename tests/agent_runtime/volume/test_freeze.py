@@ -88,6 +88,15 @@ async def test_writers_are_frozen_with_their_sidecars_and_nothing_else(tmp_path:
         assert freeze.pause_seconds > 0
 
 
+async def test_a_freeze_can_be_told_from_a_users_pause(tmp_path: Path):
+    async with a_runtime(tmp_path) as runtime:
+        assert (await runtime.updater.pause("db")).paused_by_user
+        assert not (await runtime.updater.unpause("db")).paused_by_user
+        async with runtime.freezer.frozen(["data"]):
+            container = runtime.inventory.record("db").to_message()
+            assert (container.state, container.paused_by_user) == (pb.CONTAINER_PAUSED, False)
+
+
 async def test_a_new_writer_starts_only_after_the_thaw(tmp_path: Path):
     async with a_runtime(tmp_path) as runtime:
         async with runtime.freezer.frozen(["data"]):

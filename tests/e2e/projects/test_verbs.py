@@ -281,7 +281,8 @@ def test_a_pause_outlasts_the_agent_and_ends_with_a_restart(cluster: Cluster, de
     developer.ok("compose", "unpause")
     cluster.until(lambda: developer.get(developer.url(8000)) == "hi\n", "a response")
     assert [(c["ID"], c["State"]) for c in containers(developer)] == [(before["ID"], "running")]
-    developer.ok("compose", "pause")
+    worker.run("pyswarm", "pause", worker.run("pyswarm", "ps", "-q", "-f", f"name={developer.name}_web").stdout.strip())
+    cluster.until(lambda: containers(developer)[0]["Status"].endswith("(Paused)"), "the report of the node's pause")
     developer.ok("compose", "restart")
     assert [c["State"] for c in containers(developer)] == ["running"]
 

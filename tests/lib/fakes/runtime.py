@@ -55,11 +55,13 @@ class FakeRuntime:
         if not self._is_alive(container_id):
             raise FailedPrecondition(f"container {container_id} is not running")
 
-    def change(self, container_id: str, state: "pb.ContainerState", *, exit_code: int = 0) -> pb.Container:
+    def change(
+        self, container_id: str, state: "pb.ContainerState", *, exit_code: int = 0, paused_by_user: bool = False
+    ) -> pb.Container:
         """Move a container to another state and notify the observers."""
         fresh = pb.Container()
         fresh.CopyFrom(self.kept[container_id])
-        fresh.state, fresh.exit_code = state, exit_code
+        fresh.state, fresh.exit_code, fresh.paused_by_user = state, exit_code, paused_by_user
         self.kept[container_id] = fresh
         for observer in self.observers:
             observer(fresh)

@@ -77,11 +77,9 @@ class RelayDialer:
         allows_privileged: bool,
         builds: BuildSupport | None = None,
         client_attached: ClientAttached = nullcontext,
-        note_pause: Callable[[str], None] = lambda _: None,
     ) -> None:
         self.direct_address: Callable[[str], str] = lambda address: address
         """Returns where to dial the manager that advertises an address."""
-        self._note_pause = note_pause
         self._client_attached = client_attached
         self._builds = builds
         self._certificates = certificates
@@ -124,7 +122,6 @@ class RelayDialer:
             self._runtime,
             allows_privileged=self._allows_privileged,
             client_attached=self._client_attached,
-            note_pause=self._note_pause,
             open_stream=partial(self.invite, address),
             images=partial(builds.operations, self._runtime, connection.channel, stream_id) if builds else None,
         )

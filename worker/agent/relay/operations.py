@@ -44,9 +44,7 @@ class Operations:
         open_stream: Callable[[str], None],
         images: "Callable[[], ImageOperations] | None" = None,
         client_attached: ClientAttached = nullcontext,
-        note_pause: Callable[[str], None] = lambda _: None,
     ) -> None:
-        self._note_pause = note_pause
         self._client_attached = client_attached
         self._runtime = runtime
         self._stub = runtime_pb2_grpc.RuntimeStub(runtime)
@@ -102,7 +100,6 @@ class Operations:
                 await self._write_files(request.write_files, inputs)
             case "pause":
                 await self._stub.PauseContainer(runtime_pb2.ContainerId(id=container.id))
-                self._note_pause(container.id)
             case "unpause":
                 await self._stub.UnpauseContainer(runtime_pb2.ContainerId(id=container.id))
             case "top":

@@ -96,7 +96,6 @@ class TaskController:
         self._left_files = LeftFiles(context, self._record)
         self._is_assigned = True
         self._remark = ""
-        self._expects_pause = False
         # Ports that were published before the agent restarted are still published.
         self._are_ports_open = accepts_connections(accepted)
         self._ports_as_published = accepted.ports
@@ -152,11 +151,6 @@ class TaskController:
     def observe(self, container: pb.Container | None) -> None:
         """Record the runtime's latest state of the container; None if it does not exist."""
         self._container.observe(container)
-        self._woken.set()
-
-    def note_pause(self) -> None:
-        """A user has paused the container. Unlike the short freeze of a backup, that makes the task not ready."""
-        self._expects_pause = True
         self._woken.set()
 
     def observe_companion(self, container_id: str, container: pb.Container | None) -> None:
@@ -471,9 +465,10 @@ class TaskController:
         self._are_ports_open = False
 
     async def _report_pause(self, checks: Checks) -> None:
-        if self._expects_pause and self._container.is_alive and not self._container.is_running:
+        """Unlike the short freeze of a backup, a user's pause makes the task not ready."""
+        container = self._container.latest
+        if container is not None and container.paused_by_user and not is_paused(self.status):
             await self._mark_not_ready(PAUSED)
-            self._expects_pause = False
         elif is_paused(self.status) and self._container.is_running:
             await self._mark_not_ready(checks.failure_output)  # the next step publishes it if its checks pass
 

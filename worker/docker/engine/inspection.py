@@ -70,6 +70,7 @@ def parse_container(inspection: JsonObject, foreign_signal: Signal | None = None
             network_namespace=HOST if inspection.inner("HostConfig").text("NetworkMode") == HOST else "",
         ),
         state=phase,
+        paused_by_user=phase == pb.CONTAINER_PAUSED,
         created_at=_timestamp(inspection, "Created"),
         started_at=_timestamp(state, "StartedAt"),
         finished_at=_timestamp(state, "FinishedAt"),

@@ -8,6 +8,7 @@ from lib.fakes.task_harness import TaskHarness
 from lib.util.timeouts import eventually
 from msgspec.structs import replace
 
+from pyswarm.common.rules.tasks.pausing import is_paused
 from pyswarm.proto.errors import FailedPrecondition, Unavailable
 from pyswarm.proto.model.spec import ContainerSpec, HealthConfig, PortConfig
 from pyswarm.proto.model.states import TaskState
@@ -103,6 +104,18 @@ async def test_a_task_that_is_not_ready_is_left_running_without_new_connections(
     await eventually(lambda: driven.reports[-1].message == "ready again")
 
 
+async def test_a_task_that_a_user_has_paused_on_its_node_gets_no_new_connections(driven: TaskHarness):
+    with_spec(driven)
+    driven.start()
+    await driven.until(TaskState.RUNNING)
+    driven.runtime.change("t1", pb.CONTAINER_PAUSED, paused_by_user=True)
+    await eventually(lambda: is_paused(driven.reports[-1]))
+    assert driven.network.published == {}
+    driven.runtime.change("t1", pb.CONTAINER_RUNNING)
+    await eventually(lambda: driven.reports[-1].message == "ready again")
+    assert list(driven.network.published) == ["t1"]
+
+
 async def test_a_paused_container_and_a_restarting_runtime_do_not_count_as_unhealthy(
     driven: TaskHarness,
     monkeypatch: pytest.MonkeyPatch,
@@ -129,6 +142,7 @@ async def test_a_paused_container_and_a_restarting_runtime_do_not_count_as_unhea
     already = len(skipped)
     await eventually(lambda: len(skipped) > already + 3)
     assert driven.reports[-1].state is TaskState.RUNNING
+    assert list(driven.network.published) == ["t1"], "connections wait for the end of a backup's freeze"
 
 
 async def test_a_probe_that_a_freeze_has_overtaken_does_not_count(driven: TaskHarness, monkeypatch: pytest.MonkeyPatch):

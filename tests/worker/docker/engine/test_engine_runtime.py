@@ -205,6 +205,11 @@ def test_a_clean_exit_soon_after_a_foreign_stop_is_an_error(signal: Signal | Non
     assert bool(container.error) == is_interrupted
 
 
+@pytest.mark.parametrize(("status", "paused_by_user"), [("paused", True), ("running", False)])
+def test_every_pause_is_a_users(status: str, paused_by_user: bool) -> None:
+    assert parse_container(JsonObject({"State": {"Status": status}})).paused_by_user is paused_by_user
+
+
 @pytest.mark.parametrize(("platform", "seconds"), [("linux", 10), ("windows", 30)])
 def test_a_container_without_a_stop_timeout_has_the_engines_default_to_exit(platform: str, seconds: int) -> None:
     state = {"Status": "exited", "StartedAt": "1970-01-01T00:00:01Z", "FinishedAt": "1970-01-01T00:01:40Z"}
