@@ -17,7 +17,6 @@ from contextlib import suppress
 from pathlib import Path
 
 from lib.harness import leaks, ownership
-from lib.harness.declared_programs import LINKS_PARENT, LINKS_PREFIX
 
 from pyswarm.agent_runtime.kernel import numbers, syscalls
 from pyswarm.deploy.lab.cgroups import cgroup_paths, remove_cgroup_tree
@@ -78,9 +77,11 @@ def remove(claims: ownership.Claims, cgroups: set[str]) -> None:
             remove_cgroup_tree(name)
     for device in filter(claims.cover, leaks.loop_devices()):
         subprocess.run(["losetup", "--detach", device.split()[0]], check=False)  # it may have detached itself
-    # A pytest that is killed leaves its links to the declared programs behind.
-    for folder in claims.folders.intersection(LINKS_PARENT.glob(f"{LINKS_PREFIX}*")):
-        shutil.rmtree(folder)
+    # A pytest that is killed leaves its temporary folders behind, such as those with the disks of virtual machines.
+    # What it has mounted in them was in its own mount namespace.
+    for folder in claims.folders:
+        if folder.name.startswith("pyswarm-") and folder.is_dir():
+            shutil.rmtree(folder)
 
 
 def main() -> int:

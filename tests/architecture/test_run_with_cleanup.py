@@ -76,6 +76,16 @@ def test_keeps_a_cgroup_that_has_a_process() -> None:
     assert cgroup_paths(name) == []
 
 
+def test_the_temporary_folders_of_a_killed_run_are_removed(tmp_path: Path) -> None:
+    killed = (
+        "import os, tempfile; from lib.harness import ownership; ownership.start_run(); ownership.claim_this_process();"
+        f"open(tempfile.mkdtemp(prefix='pyswarm-vm-', dir='{tmp_path}') + '/disk', 'w'); os.kill(os.getpid(), 9)"
+    )
+    command = [sys.executable, run_with_cleanup.__file__, sys.executable, "-c", killed]
+    run = subprocess.run(command, cwd=Path(run_with_cleanup.__file__).parent, timeout=TIMEOUT_SECONDS, check=False)
+    assert (run.returncode, list(tmp_path.iterdir())) == (128 + signal.SIGKILL, [])
+
+
 def _hierarchy() -> Path:
     """Return any but the cpuset hierarchy of cgroup v1, whose new cgroups accept no process."""
     return next(each for each in hierarchies() if not (each / "cpuset.effective_mems").exists())
