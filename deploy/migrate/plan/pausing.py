@@ -54,15 +54,17 @@ def resumed(spec: ServiceSpec) -> ServiceSpec:
 def next_update_after_resume(spec: ServiceSpec, previous: ServiceSpec | None) -> ServiceSpec | None:
     """Return the next update that keeps a rollback from pausing the service again, or None. It restarts no task.
 
-    An update that changes nothing replaces the previous spec. That of a global service may keep its task template
-    until the template changes again, so the service gets a constraint that every node meets, and then loses it.
+    The previous spec outlasts an update that changes nothing, and its task template may stay until the template changes
+    again. So the service gets a constraint that every node meets, and then loses it.
     """
     constraints = spec.task_template.placement.constraints
     if _ANY_NODE in constraints:
         return _with_constraints(spec, tuple(text for text in constraints if text != _ANY_NODE))
-    if previous is not None and _NO_NODE in previous.task_template.placement.constraints:
-        return _with_constraints(spec, (*constraints, _ANY_NODE))
-    return spec if previous is not None and PAUSED_LABEL in previous.labels else None
+    if previous is None:
+        return None
+
+    was_paused = PAUSED_LABEL in previous.labels or _NO_NODE in previous.task_template.placement.constraints
+    return _with_constraints(spec, (*constraints, _ANY_NODE)) if was_paused else None
 
 
 def _with_constraints(spec: ServiceSpec, constraints: tuple[str, ...]) -> ServiceSpec:

@@ -1,9 +1,12 @@
 """Stopping a service for the copy of its volumes."""
 
 import pytest
+from lib.specs.builders import a_service_spec
+from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.deploy.migrate.plan.pausing import mounted_volumes, next_update_after_resume, paused, resumed
+from pyswarm.manager.core.operations.services import update_service
 from pyswarm.proto.model.objects import FIRST_START_LABEL, Task, TaskStatus
 from pyswarm.proto.model.spec import (
     Autoscale,
@@ -61,17 +64,29 @@ def test_a_placeholder_matches_the_volume_of_every_slot() -> None:
     assert mounted_volumes(spec, ["db.1", "db.2", "db-1", "logs"]) == {"db.1", "db.2"}
 
 
-@pytest.mark.parametrize("spec", [REPLICATED, AUTOSCALED])
-def test_an_update_that_changes_nothing_replaces_a_paused_previous_spec(spec: ServiceSpec) -> None:
-    assert next_update_after_resume(spec, paused(spec)) == spec
-    assert next_update_after_resume(spec, spec) is None
-    assert next_update_after_resume(spec, None) is None
+@pytest.mark.parametrize("is_global", [False, True])
+@pytest.mark.parametrize("seconds_after_resume", [0, 60])
+def test_a_rollback_after_the_copy_keeps_the_tasks_running(is_global: bool, seconds_after_resume: int) -> None:
+    world = World()
+    world.create(a_service_spec(is_global=is_global))
+    for edit in (lambda spec: spec, paused, resumed):
+        world.run_for(60)
+        world.update(edit(world.service("web").spec))
+    world.run_for(1 + seconds_after_resume)
+    spec, task_ids = world.service("web").spec, {task.id for task in world.running("web")}
+
+    for _ in range(2):
+        service = world.service("web")
+        world.update(next_update_after_resume(service.spec, service.previous_spec))
+        world.run_for(0.5)
+    service = world.service("web")
+    assert (service.spec, next_update_after_resume(service.spec, service.previous_spec)) == (spec, None)
+
+    world.apply(update_service(world.snapshot, service.id, service.version, spec, hooks=(), rollback=True).changes)
+    world.run_for(60)
+    assert {task.id for task in world.running("web")} == task_ids != set()
 
 
-def test_a_global_service_changes_its_template_twice_to_replace_a_paused_previous_spec() -> None:
-    between = next_update_after_resume(GLOBAL, paused(GLOBAL))
-
-    assert between is not None
-    assert between.task_template != GLOBAL.task_template
-    assert next_update_after_resume(between, GLOBAL) == GLOBAL
-    assert next_update_after_resume(GLOBAL, between) is None
+def test_a_service_that_was_not_paused_needs_no_update() -> None:
+    assert next_update_after_resume(REPLICATED, REPLICATED) is None
+    assert next_update_after_resume(GLOBAL, None) is None
