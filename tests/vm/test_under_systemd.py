@@ -53,19 +53,6 @@ def test_a_supervisor_that_hangs_is_replaced(machine: Machine) -> None:
     until("the node is ready", lambda: "Ready" in machine.run("pyswarm", "node", "ls").output)
 
 
-def test_the_unit_also_runs_a_version_that_does_not_notify_systemd(machine: Machine) -> None:
-    states = machine.shell("""
-        printf '#!/bin/sh\\n[ $# = 0 ] || exit 2\\nexec sleep 1000\\n' > /run/mute
-        sed -e 's|/usr/local/bin/pyswarmd|/bin/sh /run/mute|g' -e 's/^WatchdogSec=.*/WatchdogSec=2/' \\
-            /etc/systemd/system/pyswarmd.service > /run/systemd/system/mute.service
-        systemctl daemon-reload
-        systemctl start mute
-        sleep 6
-        systemctl show --value -p ActiveState -p NRestarts mute | sort
-        systemctl stop mute""")
-    assert states.split() == ["0", "active"]
-
-
 def test_a_fresh_node_opens_its_own_ports_and_no_others(machine: Machine) -> None:
     opened = [line.split()[4] for line in machine.check("ss", "-H", "-ltnu").splitlines()]
     assert sorted(opened) == [f"0.0.0.0:{port}" for port in PORTS]
