@@ -17,7 +17,7 @@ services:
     stop_grace_period: 1s
     healthcheck: {{disable: true}}
     deploy: {{update_config: {{monitor: 1s}}}}
-volumes: {{{volume}: {{}}}}
+volumes: {{{volume}: {{x-single-node: true}}}}
 """
 
 
@@ -66,7 +66,7 @@ def test_an_operator_keeps_own_volumes_and_gets_no_others(own_cluster: Cluster):
     assert "kept" in alice("service", "exec", "shop_db", "cat", "/data/marker")
 
     deploy("data", stack="blog", fails=True)
-    alice("volume", "backup", "shop_db_data", fails=True)
+    alice("volume", "forget", "shop_db_data", fails=True)
     cluster.pyswarm("user", "update", "alice", "--role=viewer")
     alice("service", "exec", "shop_db", "true", fails=True)
     cluster.pyswarm("user", "rm", "alice")
@@ -77,7 +77,7 @@ def test_an_operator_keeps_own_volumes_and_gets_no_others(own_cluster: Cluster):
     assert refused[:6] == [
         *[("stack.deploy", "shop")] * 3,
         ("stack.deploy", "blog"),
-        ("volume.backup", "shop_db_data"),
+        ("volume.forget", "shop_db_data"),
         ("task.exec", "shop_db"),
     ]
     assert refused[-1] == ("user.enroll", "alice")
