@@ -94,13 +94,13 @@ def test_a_sealed_lab_says_why_nothing_gets_in_or_out(laptop):
 def test_without_tun_and_with_busy_ports_the_lab_comes_up_and_keeps_the_current_context(laptop):
     laptop.type("mkdir -p ~/.config/pyswarm; echo prod > ~/.config/pyswarm/current-context")
     without_tun = "sudo unshare --mount sh -c 'mount -t tmpfs empty /dev/net; make lab'"
-    with occupy(laptop, 8080), occupy(laptop, 23770):
+    with occupy(laptop, 8077), occupy(laptop, 23770):
         output = laptop.type(without_tun)
     assert "/dev/net/tun cannot be opened" in output
-    assert "port 8080/tcp of 127.0.0.1 does not lead to the lab" in output
+    assert "port 8077/tcp of 127.0.0.1 does not lead to the lab" in output
     assert "commands still act on the context prod" in output
     assert "web_web" in laptop.type("pyswarm --context lab service ls")
-    assert "127.0.0.1:8080" not in laptop.listeners(), "the other program may only be restarting"
+    assert "127.0.0.1:8077" not in laptop.listeners(), "the other program may only be restarting"
     laptop.type("sudo make lab-down")
     assert laptop.type("pyswarm context show; pyswarm context ls -q") == "prod\ndefault\n"
     laptop.type("pyswarm context use default")
