@@ -34,6 +34,7 @@ def list_alerts(turn: Turn) -> None:
     world.terminal.require("alerts", actor=turn.actor)
     if not (_repair_cluster(turn) and actions.back_up(_as_admin(turn)).is_plain_success):
         return
+    _change_rolled_back_services(world)
     rules: set[str] = set()
 
     def is_quiet() -> bool:
@@ -143,6 +144,14 @@ def _repair_cluster(turn: Turn) -> bool:
     turn.world.machines.repair()
     turn.world.recover()
     return actions.deploy(_as_admin(turn)).is_plain_success
+
+
+def _change_rolled_back_services(world: LifecycleWorld) -> None:
+    """The alert about a rollback lasts until its service changes, and a good deploy may change only another one."""
+    for alert in records(world.cluster.pyswarm("alerts", "--format=json")):
+        if alert["Alert"] == "PyswarmUpdateRolledBack":
+            for option in ("--label-add=rollback=seen", "--label-rm=rollback"):
+                world.terminal.require("service", "update", "--detach", option, alert["Subject"])
 
 
 def _as_admin(turn: Turn) -> Turn:
