@@ -35,7 +35,16 @@ from pyswarm.proto.model.releases import Stack
 from pyswarm.proto.model.routes import PROXY_NAME, Proxy, ProxySpec, Route
 from pyswarm.proto.model.spec import ConfigSpec, EndpointSpec, SecretReference, SecretSpec
 from pyswarm.proto.model.users import User, UserRole, UserSpec
-from pyswarm.proto.model.volumes import BackupPolicy, ClusterVolume, ManagedVolume, VolumeCopy, VolumeOwner
+from pyswarm.proto.model.volumes import (
+    BackupPolicy,
+    ClusterVolume,
+    ManagedVolume,
+    OperationKind,
+    OperationVolume,
+    VolumeCopy,
+    VolumeOperation,
+    VolumeOwner,
+)
 
 SCOPED, UNSCOPED = Rights(UserRole.OPERATOR, Scope(("shop",), ("shared",))), Rights(UserRole.OPERATOR)
 
@@ -50,6 +59,7 @@ FOREIGN_COPY = DataLocation("foreign", 1, storage=Storage("blog_data"), node_id=
 OWN_SLOT = (DataUse("shop_web", 1),)
 LOCAL = ManagedVolume("local", version=1, name="shop_data", policy=BackupPolicy("target"))
 WITH_COPY = replace(LOCAL, id="copied", copies=(VolumeCopy("c1"),))
+BACKUP = VolumeOperation("backup", kind=OperationKind.BACKUP, volumes=(OperationVolume(LOCAL.id, LOCAL.name),))
 NEW = ManagedVolume("new", version=1, name="shop_new", cluster=ClusterVolume())
 OLD_IMAGE = ClusterImage("old", version=1, name="any:1", stack="shop", former_since=1.0)
 RECORDED = replace(NETWORK.spec, driver="macvlan")
@@ -152,6 +162,8 @@ CASES = {
     "forgetting another stack's volume": (SCOPED, [Delete("volume", "foreign")], False),
     "forgetting any volume": (UNSCOPED, [Delete("volume", "foreign")], True),
     "editing an own volume": (SCOPED, [Update(replace(LOCAL, policy=BackupPolicy()))], False),
+    "backing up an own volume": (SCOPED, [Create(BACKUP), Update(LOCAL)], True),
+    "editing it in that plan": (SCOPED, [Create(BACKUP), Update(replace(LOCAL, policy=BackupPolicy("other")))], False),
     "keeping only the copies": (SCOPED, [Update(replace(WITH_COPY, policy=BackupPolicy()))], True),
     "forgetting the copies": (SCOPED, [Delete("volume", "copied")], False),
     "a replaced image of the stack": (SCOPED, [Update(OLD_IMAGE)], True),
