@@ -87,6 +87,17 @@ def test_a_rollback_after_the_copy_keeps_the_tasks_running(is_global: bool, seco
     assert {task.id for task in world.running("web")} == task_ids != set()
 
 
-def test_a_service_that_was_not_paused_needs_no_update() -> None:
-    assert next_update_after_resume(REPLICATED, REPLICATED) is None
-    assert next_update_after_resume(GLOBAL, None) is None
+@pytest.mark.parametrize("spec", [REPLICATED, AUTOSCALED, GLOBAL])
+def test_a_service_changes_its_template_twice_to_replace_a_paused_previous_spec(spec: ServiceSpec) -> None:
+    between = next_update_after_resume(spec, paused(spec))
+
+    assert between is not None
+    assert between.task_template != spec.task_template
+    assert next_update_after_resume(between, spec) == spec
+    assert next_update_after_resume(spec, between) is None
+
+
+@pytest.mark.parametrize("spec", [REPLICATED, AUTOSCALED, GLOBAL])
+def test_a_service_that_was_not_paused_needs_no_update(spec: ServiceSpec) -> None:
+    assert next_update_after_resume(spec, spec) is None
+    assert next_update_after_resume(spec, None) is None
