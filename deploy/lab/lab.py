@@ -309,7 +309,17 @@ class Lab:
     # -- down
 
     def stop(self, warn: Report) -> None:
-        """Shut all hosts down at once, and stop the network. The disks stay."""
+        """Shut all hosts down at once, and stop the network. The disks stay.
+
+        The managers stop first. A leader would move replicas, without their files, to a host that is a moment late.
+        """
+
+        def stop_manager(host: LabHost) -> None:
+            try:
+                if host.membership is not None and host.membership.is_manager:
+                    host.stop_daemons()
+            except (CommandFailed, subprocess.TimeoutExpired) as error:
+                warn(f"the manager on {host.name} did not stop, and may have moved tasks: {error}")
 
         def shut_down(host: LabHost) -> None:
             if not host.is_running:
@@ -322,6 +332,8 @@ class Lab:
 
         with _locked(self.directory), ThreadPoolExecutor(max_workers=len(self.hosts)) as pool:
             self.refresh()
+            if len(running := [host for host in self.hosts.values() if host.is_running]) > 1:
+                list(pool.map(stop_manager, running))
             list(pool.map(shut_down, self.hosts.values()))
             self._stop_network()
             self.save()

@@ -24,6 +24,7 @@ from pyswarm.deploy.lab.switch import Lease, Switch
 from pyswarm.deploy.lab.topology import PREFIX_LENGTH, REBOOT_CONFIG, HostPlan, LabPlan, cgroup_parent, config_toml
 from pyswarm.deploy.lab.uplink import machine_settings
 from pyswarm.deploy.lab.uplink.record import UplinkFiles, machines_file
+from pyswarm.proto.paths import NodePaths
 
 SYSTEM_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 BOOT_UMASK = 0o022
@@ -32,6 +33,9 @@ _THAW_AFTER_SECONDS = 1.0
 """By then every process of the host has received SIGKILL, so a thawed container cannot resume."""
 _SHUTDOWN_SECONDS = 60
 """How long the containers of a host that shuts down may take to stop."""
+_HOLD_SECONDS = 3 * _SHUTDOWN_SECONDS
+_NOT_RUNNING_STATUS = 3
+"""Of `pyswarm.deploy.package.node stop`."""
 
 
 class Membership(NamedTuple):
@@ -213,6 +217,16 @@ class LabHost:
         if not os.path.lexists(link):
             link.parent.mkdir(exist_ok=True)
             link.symlink_to("/etc/docker/certs.d")
+
+    def stop_daemons(self) -> None:
+        """Stop pyswarmd ahead of `shut_down`; the containers keep running. Raises CommandFailed."""
+        # init would start it again, but this gets its lock first. It ends with the host, or else by itself.
+        lock = NodePaths(self.state).supervisor_lock
+        self.run("setsid", "--fork", "sh", "-c", 'exec flock "$0" sleep "$1" >&- 2>&-', str(lock), str(_HOLD_SECONDS))
+        stop = python_command("-m", "pyswarm.deploy.package.node", "stop", "--root", self.state)
+        result = self.run(*stop, timeout_seconds=2 * _SHUTDOWN_SECONDS, check=False)
+        if result.returncode not in (0, _NOT_RUNNING_STATUS):
+            raise CommandFailed(result.stderr.strip())
 
     def shut_down(self) -> None:
         """Stop the containers gracefully, and power off. Raises CommandFailed if that cut any of them short."""

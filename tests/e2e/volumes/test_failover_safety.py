@@ -1,11 +1,15 @@
 """Under default settings, a drain, a partition and a restart of the cluster cost a service none of its data."""
 
 import tempfile
+import threading
 from collections.abc import Iterator
 
 import pytest
 from lib.labs.cluster import Cluster
 from lib.projects.project_lab import BUSYBOX, project_lab
+from lib.util.timeouts import TIMEOUT_SECONDS
+
+from pyswarm.deploy.lab.machine import LabHost
 
 pytestmark = pytest.mark.thorough
 
@@ -73,12 +77,29 @@ def test_a_partition_starts_a_second_writer_only_with_the_failover_key(cluster: 
     cluster.until(lambda: starts_on(cluster, other, folder) == 2, "the replacement has started")
 
 
-def test_replicas_return_to_their_files_although_their_nodes_boot_late(cluster: Cluster):
+def shut_down_in_turn(monkeypatch: pytest.MonkeyPatch, *names: str) -> None:
+    """Let each host begin its shutdown only when those before it are off, as may happen on a busy machine."""
+    shut_down, are_off = LabHost.shut_down, {name: threading.Event() for name in names}
+
+    def in_turn(host: LabHost) -> None:
+        try:
+            assert all(are_off[name].wait(TIMEOUT_SECONDS) for name in names[: names.index(host.name)])
+            shut_down(host)
+        finally:
+            are_off[host.name].set()
+
+    monkeypatch.setattr(LabHost, "shut_down", in_turn)
+
+
+def test_replicas_return_to_their_files_although_their_nodes_stop_and_boot_in_turn(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+):
     lab, command = cluster.lab, "echo start >> /starts; trap 'exit 0' TERM; httpd -f -p 80 & wait"
     service = f'{{image: "{BUSYBOX}", command: [sh, -c, "{command}"], deploy: {{replicas: 3, persistent: true}}}}'
     lab.host("m1").run("sh", "-c", 'echo "$0" | pyswarm stack deploy -c - shop', f"services: {{app: {service}}}")
     cluster.until(lambda: hosts_of(cluster, "shop_app") == ["m1", "w1", "w2"], "each node has a replica")
 
+    shut_down_in_turn(monkeypatch, "w1", "w2", "m1")
     lab.stop(pytest.fail)
     lab.start_network()
     lab.boot("m1")
