@@ -50,7 +50,7 @@ class _HeartbeatState:
     session_id: str
     heard_at: float
     period: float
-    """The heartbeat period that the node was last sent."""
+    """The heartbeat period that the node was last sent, or a longer one that may be on its way there."""
     stall_total: float
     """The leader's total stall time when it last heard of the node."""
     reconnect_seconds: float = 0.0
@@ -69,7 +69,7 @@ class Liveness:
     """One leader's table of sessions. Times are seconds on a monotonic clock that stands still while it is stalled."""
 
     def __init__(self, period: float) -> None:
-        self.set_period(period)
+        self._configured_period = period
         self.stalled_seconds = 0.0
         """The leader's total stall time. A stall does not time nodes out, but it does make heartbeats late."""
         self._nodes: dict[str, _HeartbeatState] = {}
@@ -83,10 +83,12 @@ class Liveness:
         """The leader's stalls in the window: when each ended, and its duration."""
 
     def set_period(self, period: float) -> None:
-        """Set the heartbeat period. It applies to each node from the heartbeat whose response carries it."""
+        """Set the heartbeat period. A longer one applies at once, a shorter one from each node's next heartbeat."""
         if period <= 0:
             raise ValueError("a heartbeat period is positive")
+        period_before = self.period_seconds
         self._configured_period = period
+        self._extend_deadlines(period_before)
 
     @property
     def period_seconds(self) -> float:
@@ -205,8 +207,11 @@ class Liveness:
         min_nodes = max(LATE_NODES_MIN, round(LATE_SHARE_MIN * len(self._nodes)))
         period_before = self.period_seconds
         self._delay_seconds = heapq.nlargest(min_nodes, worst.values())[-1] if len(worst) >= min_nodes else 0.0
+        self._extend_deadlines(period_before)
+
+    def _extend_deadlines(self, period_before: float) -> None:
+        """A response in flight may carry a longer period to a node whose heartbeat was already counted."""
         if (period := self.period_seconds) > period_before:
-            # A response in flight may carry the longer period to a node whose heartbeat was already counted.
             for state in self._nodes.values():
                 state.period = max(state.period, period)
 

@@ -256,3 +256,13 @@ def test_when_the_period_is_lengthened_no_node_is_held_to_the_shorter_one():
     table.update_delay(now=6.0)
     assert table.period_seconds == 10.0
     assert table.next_deadline() == grace_seconds(10.0)
+
+
+def test_a_longer_configured_period_holds_for_a_node_whose_last_report_is_not_answered_yet():
+    table = Liveness(0.5)
+    last = even(table)
+    table.set_period(20.0)
+    assert table.next_deadline() == last + grace_seconds(20.0)
+
+    table.set_period(0.5)
+    assert table.next_deadline() == last + grace_seconds(20.0)

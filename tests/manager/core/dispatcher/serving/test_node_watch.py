@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
-from pyswarm.common.heartbeat_timing import OUTAGE_RECONNECT_SECONDS, STALL_SECONDS
+from pyswarm.common.heartbeat_timing import OUTAGE_RECONNECT_SECONDS, STALL_SECONDS, grace_seconds
 from pyswarm.manager.core.dispatcher.serving import node_watch as module
 from pyswarm.manager.core.dispatcher.serving.node_watch import NodeWatch, SessionOver
 from pyswarm.manager.core.leader import runner
@@ -89,19 +89,20 @@ async def test_a_node_that_falls_silent_while_nothing_can_be_written_is_declared
     await watched.until(lambda: watched.state_of("n0") is NodeState.DOWN)
 
 
-async def test_a_changed_period_holds_at_once_and_for_nodes_from_their_next_heartbeat_on(watched: NodeWatchHarness):
-    session_id = await watched.open("n0")
+async def test_a_longer_period_holds_at_once_also_for_a_node_that_was_last_heard_before(watched: NodeWatchHarness):
+    await watched.open("n1")
+    watched.clock.seconds = 2.0
+    await watched.open("n0")
     cluster = watched.store.view.cluster
     assert cluster is not None
     await watched.writer.write([Update(replace(cluster, spec=replace(cluster.spec, heartbeat_period_seconds=60.0)))])
-    await watched.open("n1")  # wakes the watch
+    await watched.open("n2")  # wakes the watch
     for _ in range(50):
         await asyncio.sleep(0)
     assert watched.watch.period_seconds == 60.0
-    watched.watch.beat("n0", session_id)
-    watched.clock.seconds = 80.0
-    await watched.open("n1")  # nothing is evicted while all nodes are silent
-    await watched.until(lambda: watched.state_of("n2") is NodeState.DOWN)
+    watched.clock.seconds = 1.0 + grace_seconds(60.0)
+    await watched.open("n2")
+    await watched.until(lambda: watched.state_of("n1") is not NodeState.READY)
     assert watched.state_of("n0") is NodeState.READY
 
 
