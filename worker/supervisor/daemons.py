@@ -212,7 +212,9 @@ class Daemon:
 
     def last_error(self) -> str:
         """Return, on one line, why the daemon could not start: its own message, or else the end of its log."""
-        return " ".join((self._spawn_error or self.exit_message() or self.log_tail(1) or "it logged no error").split())
+        # The traceback of an ExceptionGroup is drawn in a frame.
+        last_line = self.log_tail().rstrip("+- \n").rpartition("\n")[2].lstrip("| ")
+        return " ".join((self._spawn_error or self.exit_message() or last_line or "it logged no error").split())
 
     async def _supervise(self) -> None:
         delay_seconds = RESTART_DELAY_FIRST_SECONDS

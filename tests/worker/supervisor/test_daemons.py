@@ -1,5 +1,6 @@
 """A daemon is kept running whatever happens to it, or to those who start it."""
 
+import traceback
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -105,3 +106,13 @@ def test_the_exit_message_is_extracted_without_the_surrounding_log(tmp_path: Pat
         "2026-12-24T04:00:01.000 INFO manager x began\n"
     )
     assert daemon.exit_message() == "the journal is gone\nRestore a backup."
+
+
+@pytest.mark.parametrize(
+    "error", [OSError("no space"), ExceptionGroup("tasks failed", [OSError("no space")])], ids=["alone", "in a group"]
+)
+def test_the_last_error_of_a_daemon_that_crashed_is_its_exception(tmp_path: Path, error: Exception):
+    daemon = Daemon("pyswarm-runtime", NodePaths(tmp_path))
+    daemon.log_file.parent.mkdir(parents=True)
+    daemon.log_file.write_text("".join(traceback.format_exception(error)))
+    assert daemon.last_error() == "OSError: no space"
