@@ -436,6 +436,18 @@ async def test_a_rotation_and_a_removal_wait_for_the_tasks(
     assert all(task.state.is_terminal for task in (await client.tasks()).tasks)
 
 
+async def test_a_removal_does_not_wait_by_default(
+    client: Client, manager: LiveManager, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await client.up(project_of(IMAGE), wait=False)
+    await asyncio.to_thread(manager.until, lambda: bool(manager.running("s_web")))
+    monkeypatch.setattr(manager, "_next_state", lambda task, _image: task.state)
+
+    await client.remove_stack("s")
+    assert not list(manager.snapshot.services())
+    assert [task.state.is_terminal for task in manager.snapshot.tasks()] == [False]
+
+
 def test_service_restart_replaces_the_tasks_and_leaves_the_spec(pyswarm: Any, manager: LiveManager) -> None:
     pyswarm.ok("service", "create", "--name", "web", "--update-monitor", "0s", "--no-resolve-image", IMAGE)
     (before,), spec = manager.running("web"), pyswarm.ok("service", "inspect", "-f", "{{json .Spec}}", "web")

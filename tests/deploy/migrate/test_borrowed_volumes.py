@@ -77,6 +77,8 @@ class Host:
         self.ours.setdefault(name, pb.Volume(name=name, options=spec.options, labels=spec.labels))
 
     async def remove_volume(self, name: str) -> None:
+        if self.ours[name].containers:
+            raise FailedPrecondition(f"volume {name} is in use")
         del self.ours[name]
 
     # -- `EngineClient`
@@ -146,6 +148,21 @@ async def test_back_releases_only_its_group_and_undoes_a_killed_copy(host: Host)
     assert not partial.exists()
     assert (host.source("shop_data") / "rows").read_text() == "acknowledged"
     await volumes.check_can_borrow(host.fleet, group)
+
+
+async def test_back_waits_until_the_node_has_removed_a_volumes_last_container(
+    host: Host, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def with_one_container_less() -> list[pb.Volume]:
+        del volume.containers[:1]
+        return list(host.ours.values())
+
+    group = await host.borrowed("shop")
+    volume = host.ours["shop_data"]
+    volume.containers.extend(["task1", "task2", "task3"])
+    monkeypatch.setattr(host, "volume_details", with_one_container_less)
+    await volumes.release(host.fleet, group)
+    assert not host.ours
 
 
 async def test_the_data_of_an_anonymous_volume_that_docker_has_replaced_stays_in_use_and_held(

@@ -39,6 +39,16 @@ def test_the_upgrade_restarts_nothing_and_deletes_the_old_records(world: VolumeW
     assert (world.snapshot.count("location"), world.snapshot.count("home")) == (2, 0)
 
 
+def test_the_migration_itself_records_a_running_task_as_a_user_of_its_copy(world: VolumeWorld):
+    world.run(mounting(LOCAL))
+    (task,) = world.running("db")
+    as_in_format_6(world, home(1, task.node_id))
+
+    world.migrate()
+    (location,) = world.snapshot.all(DataLocation)
+    assert [use.task_id for use in location.tasks] == [task.id]
+
+
 def test_the_user_chooses_if_the_copy_that_was_written_last_is_unknown(world: VolumeWorld):
     as_in_format_6(world, home(1, "n1"), home(2, "n2"))
     world.migrate()

@@ -167,6 +167,17 @@ def test_the_current_release_and_the_rollback_target_outlast_any_number_of_failu
     assert rolled_back(world) == ["web:1"]
 
 
+def test_the_release_that_an_undo_returns_to_outlasts_any_number_of_superseded_ones(world):
+    world.up(project(web=1))
+    world.up(project(web=2))
+    for version in (3, 2) * RELEASES_KEPT:  # while web:2 is current again, release 1 is the rollback target
+        world.submit(project(web=version))
+    assert world.up(project(web="bad")).phase == "undone"
+    assert (world.stack.current, world.images()) == (2, ["web:2"])
+    world.up(project(web=4))
+    assert rolled_back(world) == ["web:2"]
+
+
 def test_a_rollback_target_keeps_its_secret_when_the_release_that_replaced_it_is_dropped(world):
     world.up(project(web=1), key=b"1")
     (web,) = project(web=2)
