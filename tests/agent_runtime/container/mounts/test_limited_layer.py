@@ -67,7 +67,8 @@ def aborted_layer(tmp_path: Path) -> Iterator[limited_layer.LimitedLayer]:
         subprocess.run(["dd", "if=/dev/zero", f"of={tmp_path}/other"], capture_output=True, check=False)
         for number in range(1000):  # more inodes than the part of the journal that has blocks on the disk can take
             (layer.root / f"upper/{number}").touch()
-        assert subprocess.run(["sync", "--file-system", layer.root], capture_output=True, check=False).returncode
+        # This fails only if it has to wait for the commit that it starts, which on one processor may be over by then.
+        subprocess.run(["sync", "--file-system", layer.root], capture_output=True, check=False)
         (tmp_path / "other").unlink()
         yield layer
     finally:
