@@ -4,6 +4,7 @@ login needed."""
 import base64
 import json
 import secrets
+import select
 import socket
 import time
 from collections.abc import Sequence
@@ -12,6 +13,8 @@ from typing import Any
 
 _ANSWER_SECONDS = 600.0
 """It answers at once, unless the machine is paused to let other work run."""
+_STALL_SECONDS = 8.0
+"""With its instruction clock, QEMU 7.2 now and then stops an idle guest's time until it gets input."""
 _FIRST_PAUSE_SECONDS = 0.02
 _LONGEST_PAUSE_SECONDS = 0.5
 _DELIMITER = b"\xff"
@@ -57,6 +60,8 @@ class GuestAgent:
 
     def _ask(self, command: str, **arguments: object) -> Any:
         self._line.sendall(_command(command, **arguments))
+        if not select.select([self._line], [], [], _STALL_SECONDS)[0]:
+            self._line.sendall(b"\n")  # the agent ignores it
         answer = json.loads(self._next_line())
         if "error" in answer:
             raise RuntimeError(f"{command}: {answer['error'].get('desc', answer['error'])}")
