@@ -174,13 +174,25 @@ def topology(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Topology]:
 
 
 @contextmanager
-def _dropping(node: ClusterNode, match: str) -> Iterator[None]:
-    chain = f"type filter hook prerouting priority -400; udp dport {PORT} {match} drop;"
-    node.host.nft(f"table ip loss {{ chain in {{ {chain} }}; }}")
+def _dropping(node: ClusterNode, match: str, hooks: tuple[str, ...] = ("prerouting",)) -> Iterator[None]:
+    rule = f"udp dport {PORT} {match} drop"
+    chains = (f"chain at_{hook} {{ type filter hook {hook} priority -400; {rule}; }};" for hook in hooks)
+    node.host.nft(f"table ip loss {{ {' '.join(chains)} }}")
     try:
         yield
     finally:
         node.host.nft("delete table ip loss")
+
+
+@contextmanager
+def _dead(node: ClusterNode) -> Iterator[None]:
+    """The node sends nothing either: a repeated SYN-ACK for an earlier connection would show that it lives."""
+    with _dropping(node, "", hooks=("prerouting", "postrouting")):
+        yield
+
+
+def _remembers_handshakes(node: ClusterNode) -> bool:
+    return any(" expires " in box.nft("list ruleset") for box in (node.host, node.overlay))
 
 
 @pytest.mark.kernel
@@ -205,7 +217,9 @@ def test_connections_that_a_dead_node_leaves_unanswered_go_to_another_before_the
     assert wait_until(lambda: topology.all_paths_reach({2, 3}))
     monkeypatch.setattr(reachability, "MISSES_UNREACHABLE", 1_000_000)
     monkeypatch.setattr(rounds, "_PROPAGATION_SECONDS", 1_000_000)
-    with _dropping(topology.cluster.nodes[1], ""):
+    with _dead(topology.cluster.nodes[1]):
+        # A SYN in the same timer tick as the last answer would count as answered.
+        assert wait_until(lambda: not _remembers_handshakes(topology.cluster.nodes[0]))
         assert topology.connect_at_once(path, 30) == [3] * 30
     assert wait_until(lambda: topology.all_paths_reach({2, 3}))
 
