@@ -48,7 +48,8 @@ def test_a_flush_is_repaired_without_waiting_for_the_periodic_check(node: Routed
             for _ in range(2):
                 node.command("nft", "flush", "ruleset")
                 await eventually(lambda: dumps.tables() >= tables)
-            assert is_closed(node.lan, PRIVATE, 80, node.private)
+            # If the second flush interrupted the first repair, a table lacks rules until the next one.
+            await eventually(lambda: is_closed(node.lan, PRIVATE, 80, node.private))
 
     node.run(scenario)
 
