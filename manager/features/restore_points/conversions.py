@@ -9,7 +9,7 @@
 So it does not matter who brings the old version back: the release's undo, its `failure_action`, or a later release.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 
 from msgspec.structs import replace
 
@@ -19,7 +19,7 @@ from pyswarm.common.rules.tasks.task_ends import was_withdrawn
 from pyswarm.manager.core.releases.conversions import stop_former_version
 from pyswarm.manager.core.releases.history import require_release, with_status, write_stack
 from pyswarm.manager.core.releases.restore_points import new_images
-from pyswarm.manager.core.scheduler.mounts.holds import volumes_on_node
+from pyswarm.manager.core.scheduler.mounts.holds import tasks_with
 from pyswarm.manager.core.tasks.task_data import name_in_slot, name_on_node
 from pyswarm.manager.core.volumes.copies import find_point
 from pyswarm.manager.features.restore_points.operations import POINT_SECONDS, point_operations, restore_operations
@@ -50,7 +50,7 @@ def guard_conversions(
 
         mark = PointMark(new_id(), stack.id, rollout.number, PointPurpose.CONVERSION.value, now + POINT_SECONDS)
         (started,) = point_operations(snapshot, volumes, mark, now=now, new_id=new_id)
-        earlier_ids = [task.id for task in _tasks_with(snapshot, started.operation) if task is not tasks[0]]
+        earlier_ids = [task.id for task in tasks_with(snapshot, started.operation) if task is not tasks[0]]
         operation = replace(
             started.operation,
             former_images=container_images_of(service.spec.task_template),
@@ -160,24 +160,13 @@ def _may_have_served(task: Task) -> bool:
 
 
 def _later_tasks(snapshot: Snapshot, operation: VolumeOperation) -> list[Task]:
-    tasks = _tasks_with(snapshot, operation)
+    tasks = tasks_with(snapshot, operation)
     return [task for task in tasks if task.id not in operation.former_task_ids and _may_have_started(task)]
 
 
 def _may_have_started(task: Task) -> bool:
     awaits_start = task.desired_state < TaskState.RUNNING and task.state < TaskState.STARTING
     return task.state >= TaskState.ASSIGNED and not awaits_start and not was_withdrawn(task)
-
-
-def _tasks_with(snapshot: Snapshot, operation: VolumeOperation) -> Sequence[Task]:
-    """Return the tasks on the operation's node that mount one of its volumes, or did."""
-    names, node = {part.name for part in operation.volumes}, snapshot.node(operation.source_node_id)
-    return [
-        task
-        for task in snapshot.tasks_of_node(operation.source_node_id)
-        if (revision := snapshot.revision_of(task)) is not None
-        if not names.isdisjoint(volumes_on_node(revision, task.slot, node))
-    ]
 
 
 def _has_former_spec(snapshot: Snapshot, operation: VolumeOperation) -> bool:

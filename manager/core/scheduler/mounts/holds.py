@@ -3,7 +3,7 @@
 The orchestrators stop the tasks and replace them at once. The scheduler keeps the replacements pending.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from pyswarm.common.rules.node_names import node_name
@@ -117,6 +117,17 @@ def volumes_on_node(revision: Revision, slot: int, node: Node | None) -> list[st
     local = local_volumes(revision.task_template, revision.service_name, slot)
     cluster = cluster_mounts(revision.task_template, revision.service_name, slot)
     return [*(name_on_node(name, node) for name in local), *cluster]
+
+
+def tasks_with(snapshot: Snapshot, operation: VolumeOperation) -> Sequence[Task]:
+    """Return the tasks on the operation's node that mount one of its volumes, or did."""
+    names, node = {part.name for part in operation.volumes}, snapshot.node(operation.source_node_id)
+    return [
+        task
+        for task in snapshot.tasks_of_node(operation.source_node_id)
+        if (revision := snapshot.revision_of(task)) is not None
+        if not names.isdisjoint(volumes_on_node(revision, task.slot, node))
+    ]
 
 
 def _holds_on(snapshot: Snapshot, volume: str) -> Iterator[VolumeHold]:
