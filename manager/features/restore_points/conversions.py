@@ -1,6 +1,6 @@
 """Keep an old version from starting on data that its successor has converted and never served (pure).
 
-    snapshot: the node copies the volumes between the two versions -> ready: the old version may not start
+    snapshot: the node copies the volumes between the two versions, after which the old one may not start -> ready
         -> the new version serves, or stays: the copy is dropped
         -> the old version is to return: a restore stops the tasks and fetches the copy -> ready
             -> no task has served: the volumes are replaced. If that fails, the service is stopped
@@ -10,6 +10,7 @@ So it does not matter who brings the old version back: the release's undo, its `
 """
 
 from collections.abc import Iterator
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -19,7 +20,7 @@ from pyswarm.common.rules.tasks.task_ends import was_withdrawn
 from pyswarm.manager.core.releases.conversions import stop_former_version
 from pyswarm.manager.core.releases.history import require_release, with_status, write_stack
 from pyswarm.manager.core.releases.restore_points import new_images
-from pyswarm.manager.core.scheduler.mounts.holds import tasks_with
+from pyswarm.manager.core.scheduler.mounts.holds import runs_since, tasks_with
 from pyswarm.manager.core.tasks.task_data import name_in_slot, name_on_node
 from pyswarm.manager.core.volumes.copies import find_point
 from pyswarm.manager.features.restore_points.operations import POINT_SECONDS, point_operations, restore_operations
@@ -33,6 +34,9 @@ from pyswarm.proto.model.releases import PointVolume, RestorePoint, Rollout, Sta
 from pyswarm.proto.model.spec import ServiceSpec, container_images_of, mounts_of, reservations_of
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.model.volumes import OperationKind, OperationPhase, PointMark, PointPurpose, VolumeOperation
+
+REPORT_SECONDS_MAX: Final = 60.0
+"""How long the old version waits for the node to report its copy. If only a companion has run, there may be none."""
 
 
 def guard_conversions(
@@ -69,14 +73,17 @@ def advance_conversion(snapshot: Snapshot, *, operation_id: str, now: float, new
         return _finish_restore(snapshot, operation, now)
 
     may_return = _is_release_under_way(snapshot, operation) or _is_return_under_way(snapshot, operation)
+    is_returning = _has_former_spec(snapshot, operation) or _holds_former_task(snapshot, operation)
     if not operation.is_ready:
+        if is_returning and (runs := runs_since(snapshot, operation)):
+            is_overdue = abs(now - min(task.status.timestamp for task in runs)) >= REPORT_SECONDS_MAX
+            return fail(snapshot, operation, "no copy was reported", "", now=now) if is_overdue else Plan()
         return Plan() if may_return else fail(snapshot, operation, "the new version has not started", "", now=now)
 
     ended = enter(operation, OperationPhase.SUCCEEDED, now=now)
     if _may_have_new_writes(snapshot, operation):
         return ended
-    has_started = bool(_later_tasks(snapshot, operation))
-    if has_started and (_has_former_spec(snapshot, operation) or _holds_former_task(snapshot, operation)):
+    if is_returning and _later_tasks(snapshot, operation):
         return ended + Plan(tuple(_start_restore(snapshot, operation, now=now, new_id=new_id)))
     is_needed = may_return and not _holds_former_task(snapshot, operation)
     return Plan() if is_needed else ended

@@ -21,7 +21,7 @@ from pyswarm.manager.features.volumes.jobs import jobs_on
 from pyswarm.manager.features.volumes.results import apply_result
 from pyswarm.manager.features.volumes.transitions import advance, clean_up_volume, unfinished_operations
 from pyswarm.manager.store.changes import Update
-from pyswarm.proto.model.objects import Listeners, Task
+from pyswarm.proto.model.objects import ContainerStatus, Listeners, Task
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.model.volumes import ManagedVolume
 from pyswarm.proto.v1.volume_jobs_pb2 import JobVolumeResult, VolumeJob, VolumeJobResult
@@ -42,6 +42,10 @@ class PointWorld(ReleaseWorld):
         """Images that never listen."""
         self.reached_unseen: set[str] = set()
         """Those of them that accept a connection between two polls of their listeners."""
+        self.unstartable: set[str] = set()
+        """Images whose tasks fail before their container is started."""
+        self.sync_seconds = 0.0
+        """How long the copy between two versions takes to reach the disk. The new version runs meanwhile."""
         self.before_work: Callable[[], None] = lambda: None
         """Called before each step of the nodes and the leader."""
         self.before_decisions: Callable[[], None] = lambda: None
@@ -49,6 +53,7 @@ class PointWorld(ReleaseWorld):
         self._last_writers: dict[str, str] = {}
         self._offers: dict[str, Writes] = {}
         self._results: dict[str, VolumeJobResult] = {}
+        self._synced_at: dict[str, float] = {}
         for node in list(self.snapshot.nodes()):
             self.describe(node.id, features=(*node.description.features, VOLUME_JOBS, RESTORE_POINTS))
         self.after_round.append(lambda _: self._work())
@@ -79,8 +84,8 @@ class PointWorld(ReleaseWorld):
         now = self.clock.now()
         for node in self.snapshot.nodes():
             for job in jobs_on(self.snapshot, node.id) if node.id not in self.dead else ():
-                if (result := self._results.get(job.id)) is not None:
-                    self.apply(apply_result(self.snapshot, node.id, result, now=now).changes)
+                if job.id in self._results:
+                    self._report_result(node.id, job)
                 elif not (job.action == VolumeJob.POINT and job.former_task_ids):
                     self._run(job)
 
@@ -92,6 +97,11 @@ class PointWorld(ReleaseWorld):
         self.apply(expire_points(self.snapshot, now=now).changes)
         for volume in list(self.snapshot.all(ManagedVolume)):
             self.apply(clean_up_volume(self.snapshot, volume.id, now=now).changes)
+
+    def _report_result(self, node_id: str, job: VolumeJob) -> None:
+        now = self.clock.now()
+        if job.id in self._results and now >= self._synced_at.get(job.id, 0.0):
+            self.apply(apply_result(self.snapshot, node_id, self._results[job.id], now=now).changes)
 
     def _run(self, job: VolumeJob) -> None:
         awaits_sender = job.action == VolumeJob.RECEIVE and job.volumes[0].name not in self._offers
@@ -128,6 +138,8 @@ class PointWorld(ReleaseWorld):
         revision = self.snapshot.revision_of(task)
         assert revision is not None
         if task.state is TaskState.READY and TaskState.RUNNING <= task.desired_state <= TaskState.COMPLETE:
+            if self._image(task) in self.unstartable:
+                return self._report(task, TaskState.FAILED, "its port is in use")
             for name in volumes_on_node(revision, task.slot, None):
                 self._end_guards(task, name)
                 self.write(name, self._image(task))
@@ -139,10 +151,8 @@ class PointWorld(ReleaseWorld):
             is_guard = job.action == VolumeJob.POINT and self._last_writers.get(name) in job.former_task_ids
             if is_guard and job.id not in self._results and any(volume.name == name for volume in job.volumes):
                 self._run(job)
-                if job.id in self._results:
-                    self.apply(
-                        apply_result(self.snapshot, task.node_id, self._results[job.id], now=self.clock.now()).changes
-                    )
+                self._synced_at[job.id] = self.clock.now() + self.sync_seconds
+                self._report_result(task.node_id, job)
 
     def _report(self, task: Task, state: TaskState, err: str = "") -> bool:
         has_served = task.status.has_served
@@ -153,5 +163,9 @@ class PointWorld(ReleaseWorld):
         status = replace(
             reported.status, listeners=Listeners((80,)) if listens else None, has_served=has_served or listens
         )
+        if state.is_terminal:
+            was_killed = task.state is TaskState.STARTING and state is TaskState.SHUTDOWN
+            exit_code = 137 if was_killed else int("non-zero exit" in err)
+            status = replace(status, container_status=ContainerStatus(exit_code=exit_code))
         is_unreached = state.is_terminal and not has_served and self._image(task) not in self.reached_unseen
         return self.apply([Update(replace(reported, status=replace(status, was_unreached=is_unreached)))])

@@ -96,9 +96,27 @@ def _conversion_holds(snapshot: Snapshot, revision: Revision, slot: int) -> Iter
     names = [*local_volumes(revision.task_template, revision.service_name, slot)]
     for name in (*names, *cluster_mounts(revision.task_template, revision.service_name, slot)):
         for operation in snapshot.found_by(VolumeOperation, "volume", name):
-            is_guard = operation.takes_point and operation.is_ready and operation.label == revision.service_name
-            if is_guard and container_images_of(revision.task_template) == operation.former_images:
+            is_guard = operation.takes_point and operation.label == revision.service_name
+            if not is_guard or container_images_of(revision.task_template) != operation.former_images:
+                continue
+            if operation.is_ready or runs_since(snapshot, operation):
                 yield VolumeHold(name, _nodes_of(operation), "may have been converted by a newer version")
+
+
+def runs_since(snapshot: Snapshot, guard: VolumeOperation) -> list[Task]:
+    """Return the tasks that have run since the guard of a conversion began.
+
+    The node copies the volumes before the first starts, but reports the copy only once it is on disk. By then, that
+    task may have failed.
+    """
+    return [task for task in tasks_with(snapshot, guard) if task.id not in guard.former_task_ids and _has_run(task)]
+
+
+def _has_run(task: Task) -> bool:
+    """A task that fails before its container starts causes no copy, so waiting for one would prolong the outage."""
+    container = task.status.container_status
+    has_exit_code = container is not None and container.exit_code != 0
+    return has_exit_code or task.status.running_at > 0 or task.state in (TaskState.STARTING, TaskState.COMPLETE)
 
 
 def converted_volume_wait(snapshot: Snapshot, revision: Revision, slot: int) -> str:

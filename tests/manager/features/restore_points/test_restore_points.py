@@ -1,5 +1,7 @@
 """A release takes a restore point, a rollback returns to it, and a failed conversion is undone by itself."""
 
+import math
+
 import pytest
 from lib.managers.features import FEATURES
 from lib.worlds.point_world import PointWorld
@@ -416,6 +418,39 @@ def test_a_conversion_is_also_undone_if_the_service_rolls_back_by_itself(world):
     world.up(shop(db="bad", migrate=1, web=1), policy="")
     world.run_for(60)
     assert (world.data[DATA], "db:1" in running_images(world)) == (("db:1", "row", "db:1"), True)
+
+
+@pytest.mark.parametrize("policy", [ReleasePolicy.UNDO.value, ReleasePolicy.PAUSE.value])
+@pytest.mark.parametrize("ending", ["at once", "after a while", "by an abort"])
+def test_a_conversion_is_undone_although_it_ends_before_its_node_reports_the_copy(world, ending, policy):
+    world.sync_seconds, world.workers = 40, {"db:2"}
+    if ending == "at once":
+        world.broken.add("db:2")
+    elif ending == "after a while":
+        world.crash_after["db:2"] = 2
+    else:
+        world.unwell.add("db:2")
+
+    world.submit(shop(db=2, migrate=1, web=1), policy=policy)
+    world.lead_for(10)
+    if ending == "by an abort":
+        world.apply(abort_release(world.snapshot, "shop", 0, user="root")[0].changes)
+    world.lead_for(90)
+    assert (world.data[DATA], running_images(world)) == (("db:1", "row", "db:1"), ["db:1", "web:1"])
+
+
+def test_the_old_version_returns_if_the_copy_is_never_reported(world):
+    world.sync_seconds = math.inf
+    status = world.up(shop(db="bad", migrate=1, web=1))
+    assert (status.phase, unfinished_operations(world.snapshot)) == ("undone", ())
+    assert "rollback --with-data shop" in data_advice("shop", status)
+
+
+def test_the_old_version_awaits_no_copy_if_the_new_one_has_never_run(world):
+    world.unstartable = {"db:2"}
+    world.submit(shop(db=2, migrate=1, web=1))
+    world.lead_for(20)
+    assert (world.data[DATA], running_images(world)) == (("db:1", "row", "db:1"), ["db:1", "web:1"])
 
 
 def test_a_write_between_the_point_and_the_stop_of_the_old_version_survives_the_undo(world):
