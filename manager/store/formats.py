@@ -39,6 +39,7 @@ SINCE: Final[Mapping[str, int]] = {
     "EarlierAttempts.fallback_files_task_id": 8,
     "EarlierAttempts.has_served": 8,
     "TaskStatus.has_served": 8,
+    "TaskStatus.was_started": 8,
     "TaskStatus.was_unreached": 8,
     "Task.files_fate": 8,
     "Task.sets_files_aside": 8,

@@ -344,6 +344,8 @@ class TaskStatus(Struct, frozen=True, omit_defaults=True, gc=False):
     """The anonymous volumes to which its node has given names."""
     was_unreached: bool = False
     """Whether it writes data, and its node is certain that it has ended before any client connected to it."""
+    was_started: bool = False
+    """Whether it has ended, and its container had been started. That may be so although it never was RUNNING."""
 
 
 class Move(Struct, frozen=True, omit_defaults=True, gc=False):

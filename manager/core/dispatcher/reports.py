@@ -134,6 +134,8 @@ def _storable_status(snapshot: Snapshot, task: Task, reported: TaskStatus) -> Ta
     if (shows_server(task.status) or shows_server(status)) and can_store(snapshot, "TaskStatus.has_served"):
         status = replace(status, has_served=True)
 
+    if status.was_started and not can_store(snapshot, "TaskStatus.was_started"):
+        status = replace(status, was_started=False)
     if status.was_unreached and not can_store(snapshot, "TaskStatus.was_unreached"):
         status = replace(status, was_unreached=False)
     if status.is_shut and status.state is not TaskState.RUNNING:

@@ -9,7 +9,7 @@
 So it does not matter who brings the old version back: the release's undo, its `failure_action`, or a later release.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from msgspec.structs import replace
@@ -20,7 +20,7 @@ from pyswarm.common.rules.tasks.task_ends import was_withdrawn
 from pyswarm.manager.core.releases.conversions import stop_former_version
 from pyswarm.manager.core.releases.history import require_release, with_status, write_stack
 from pyswarm.manager.core.releases.restore_points import new_images
-from pyswarm.manager.core.scheduler.mounts.holds import runs_since, tasks_with
+from pyswarm.manager.core.scheduler.mounts.holds import converting_tasks, tasks_with
 from pyswarm.manager.core.tasks.task_data import name_in_slot, name_on_node
 from pyswarm.manager.core.volumes.copies import find_point
 from pyswarm.manager.features.restore_points.operations import POINT_SECONDS, point_operations, restore_operations
@@ -36,7 +36,7 @@ from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.model.volumes import OperationKind, OperationPhase, PointMark, PointPurpose, VolumeOperation
 
 REPORT_SECONDS_MAX: Final = 60.0
-"""How long the old version waits for the node to report its copy. If only a companion has run, there may be none."""
+"""How long after the new version's failure the old one waits for the node to report its copy."""
 
 
 def guard_conversions(
@@ -75,9 +75,8 @@ def advance_conversion(snapshot: Snapshot, *, operation_id: str, now: float, new
     may_return = _is_release_under_way(snapshot, operation) or _is_return_under_way(snapshot, operation)
     is_returning = _has_former_spec(snapshot, operation) or _holds_former_task(snapshot, operation)
     if not operation.is_ready:
-        if is_returning and (runs := runs_since(snapshot, operation)):
-            is_overdue = abs(now - min(task.status.timestamp for task in runs)) >= REPORT_SECONDS_MAX
-            return fail(snapshot, operation, "no copy was reported", "", now=now) if is_overdue else Plan()
+        if is_returning and (tasks := converting_tasks(snapshot, operation)):
+            return _await_copy(snapshot, operation, tasks, now)
         return Plan() if may_return else fail(snapshot, operation, "the new version has not started", "", now=now)
 
     ended = enter(operation, OperationPhase.SUCCEEDED, now=now)
@@ -87,6 +86,14 @@ def advance_conversion(snapshot: Snapshot, *, operation_id: str, now: float, new
         return ended + Plan(tuple(_start_restore(snapshot, operation, now=now, new_id=new_id)))
     is_needed = may_return and not _holds_former_task(snapshot, operation)
     return Plan() if is_needed else ended
+
+
+def _await_copy(snapshot: Snapshot, guard: VolumeOperation, tasks: Sequence[Task], now: float) -> Plan:
+    """The wait needs a limit, since an init container that does not write the volumes fails without causing a copy."""
+    waited_seconds = now - min(task.status.timestamp for task in tasks)
+    if abs(waited_seconds) < REPORT_SECONDS_MAX:  # the clock may have been set back
+        return Plan()
+    return fail(snapshot, guard, "its node has reported no copy", "", now=now)
 
 
 def _needs(spec: ServiceSpec) -> object:

@@ -21,7 +21,7 @@ from pyswarm.manager.features.volumes.jobs import jobs_on
 from pyswarm.manager.features.volumes.results import apply_result
 from pyswarm.manager.features.volumes.transitions import advance, clean_up_volume, unfinished_operations
 from pyswarm.manager.store.changes import Update
-from pyswarm.proto.model.objects import ContainerStatus, Listeners, Task
+from pyswarm.proto.model.objects import Listeners, Task
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.model.volumes import ManagedVolume
 from pyswarm.proto.v1.volume_jobs_pb2 import JobVolumeResult, VolumeJob, VolumeJobResult
@@ -44,6 +44,8 @@ class PointWorld(ReleaseWorld):
         """Those of them that accept a connection between two polls of their listeners."""
         self.unstartable: set[str] = set()
         """Images whose tasks fail before their container is started."""
+        self.unreported: set[str] = set()
+        """Images whose containers run while their tasks are still READY in the store."""
         self.sync_seconds = 0.0
         """How long the copy between two versions takes to reach the disk. The new version runs meanwhile."""
         self.before_work: Callable[[], None] = lambda: None
@@ -54,6 +56,7 @@ class PointWorld(ReleaseWorld):
         self._offers: dict[str, Writes] = {}
         self._results: dict[str, VolumeJobResult] = {}
         self._synced_at: dict[str, float] = {}
+        self._started_ids: set[str] = set()
         for node in list(self.snapshot.nodes()):
             self.describe(node.id, features=(*node.description.features, VOLUME_JOBS, RESTORE_POINTS))
         self.after_round.append(lambda _: self._work())
@@ -137,13 +140,17 @@ class PointWorld(ReleaseWorld):
     def _agent_step(self, task: Task) -> bool:
         revision = self.snapshot.revision_of(task)
         assert revision is not None
-        if task.state is TaskState.READY and TaskState.RUNNING <= task.desired_state <= TaskState.COMPLETE:
+        is_due = task.state is TaskState.READY and TaskState.RUNNING <= task.desired_state <= TaskState.COMPLETE
+        if is_due and task.id not in self._started_ids:
             if self._image(task) in self.unstartable:
                 return self._report(task, TaskState.FAILED, "its port is in use")
+            self._started_ids.add(task.id)
             for name in volumes_on_node(revision, task.slot, None):
                 self._end_guards(task, name)
                 self.write(name, self._image(task))
                 self._last_writers[name] = task.id
+        if task.id in self._started_ids and self._image(task) in self.unreported:
+            return False
         return super()._agent_step(task)
 
     def _end_guards(self, task: Task, name: str) -> None:
@@ -163,9 +170,6 @@ class PointWorld(ReleaseWorld):
         status = replace(
             reported.status, listeners=Listeners((80,)) if listens else None, has_served=has_served or listens
         )
-        if state.is_terminal:
-            was_killed = task.state is TaskState.STARTING and state is TaskState.SHUTDOWN
-            exit_code = 137 if was_killed else int("non-zero exit" in err)
-            status = replace(status, container_status=ContainerStatus(exit_code=exit_code))
+        status = replace(status, was_started=state.is_terminal and task.id in self._started_ids)
         is_unreached = state.is_terminal and not has_served and self._image(task) not in self.reached_unseen
         return self.apply([Update(replace(reported, status=replace(status, was_unreached=is_unreached)))])

@@ -130,6 +130,7 @@ class TaskRecord:
             named_volumes=self.status.named_volumes,
             is_checked=(is_checked or self.status.is_checked) and state is TaskState.RUNNING,
             was_unreached=was_unreached,
+            was_started=state.is_terminal and container is not None and container.started_at > 0,
         )
         if state <= TaskState.STARTING:
             self._journal.write(replace(self.accepted, status=status))

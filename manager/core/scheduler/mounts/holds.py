@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from pyswarm.common.rules.node_names import node_name
+from pyswarm.common.rules.tasks.servers import shows_server
 from pyswarm.common.specs.storage.cluster_volumes import cluster_mounts
 from pyswarm.common.specs.storage.volume_options import single_node_volumes
 from pyswarm.manager.core.scheduler.mounts.single_node import groups_of
@@ -99,24 +100,26 @@ def _conversion_holds(snapshot: Snapshot, revision: Revision, slot: int) -> Iter
             is_guard = operation.takes_point and operation.label == revision.service_name
             if not is_guard or container_images_of(revision.task_template) != operation.former_images:
                 continue
-            if operation.is_ready or runs_since(snapshot, operation):
+            if operation.is_ready or converting_tasks(snapshot, operation):
                 yield VolumeHold(name, _nodes_of(operation), "may have been converted by a newer version")
 
 
-def runs_since(snapshot: Snapshot, guard: VolumeOperation) -> list[Task]:
-    """Return the tasks that have run since the guard of a conversion began.
+def converting_tasks(snapshot: Snapshot, guard: VolumeOperation) -> list[Task]:
+    """Return the tasks that may have started since the guard began; none once one has served, whose data stays.
 
     The node copies the volumes before the first starts, but reports the copy only once it is on disk. By then, that
     task may have failed.
     """
-    return [task for task in tasks_with(snapshot, guard) if task.id not in guard.former_task_ids and _has_run(task)]
+    later = (task for task in tasks_with(snapshot, guard) if task.id not in guard.former_task_ids)
+    started = [task for task in later if _may_have_started_container(task)]
+    return [] if any(shows_server(task.status) for task in started) else started
 
 
-def _has_run(task: Task) -> bool:
-    """A task that fails before its container starts causes no copy, so waiting for one would prolong the outage."""
-    container = task.status.container_status
-    has_exit_code = container is not None and container.exit_code != 0
-    return has_exit_code or task.status.running_at > 0 or task.state in (TaskState.STARTING, TaskState.COMPLETE)
+def _may_have_started_container(task: Task) -> bool:
+    """A node is ahead of its reports, so this is certain only once the task has ended."""
+    if task.state.is_terminal:
+        return task.status.was_started
+    return task.state >= TaskState.ASSIGNED and task.desired_state >= TaskState.RUNNING
 
 
 def converted_volume_wait(snapshot: Snapshot, revision: Revision, slot: int) -> str:

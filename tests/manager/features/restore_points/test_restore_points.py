@@ -421,7 +421,7 @@ def test_a_conversion_is_also_undone_if_the_service_rolls_back_by_itself(world):
 
 
 @pytest.mark.parametrize("policy", [ReleasePolicy.UNDO.value, ReleasePolicy.PAUSE.value])
-@pytest.mark.parametrize("ending", ["at once", "after a while", "by an abort"])
+@pytest.mark.parametrize("ending", ["at once", "after a while", "by an abort", "by an abort before any report"])
 def test_a_conversion_is_undone_although_it_ends_before_its_node_reports_the_copy(world, ending, policy):
     world.sync_seconds, world.workers = 40, {"db:2"}
     if ending == "at once":
@@ -429,12 +429,14 @@ def test_a_conversion_is_undone_although_it_ends_before_its_node_reports_the_cop
     elif ending == "after a while":
         world.crash_after["db:2"] = 2
     else:
-        world.unwell.add("db:2")
+        (world.unwell if ending == "by an abort" else world.unreported).add("db:2")
 
     world.submit(shop(db=2, migrate=1, web=1), policy=policy)
     world.lead_for(10)
-    if ending == "by an abort":
+    if "abort" in ending:
         world.apply(abort_release(world.snapshot, "shop", 0, user="root")[0].changes)
+    world.lead_for(5)
+    world.unreported.clear()
     world.lead_for(90)
     assert (world.data[DATA], running_images(world)) == (("db:1", "row", "db:1"), ["db:1", "web:1"])
 
@@ -451,6 +453,13 @@ def test_the_old_version_awaits_no_copy_if_the_new_one_has_never_run(world):
     world.submit(shop(db=2, migrate=1, web=1))
     world.lead_for(20)
     assert (world.data[DATA], running_images(world)) == (("db:1", "row", "db:1"), ["db:1", "web:1"])
+
+
+def test_the_old_version_awaits_no_copy_if_the_new_one_has_served(world):
+    world.sync_seconds, world.crash_after["db:2"] = 40, 2
+    world.submit(shop(db=2, migrate=1, web=1))
+    world.lead_for(20)
+    assert (world.data[DATA], running_images(world)) == (("db:1", "row", "db:2", "db:1"), ["db:1", "web:1"])
 
 
 def test_a_write_between_the_point_and_the_stop_of_the_old_version_survives_the_undo(world):

@@ -53,6 +53,19 @@ async def test_a_task_that_is_cancelled_before_its_start_has_not_taken_the_files
         assert not has_had_files(replace(successor().task, status=node.agent.statuses()["t2"]))
 
 
+@pytest.mark.parametrize(("desired", "was_started"), [(TaskState.READY, False), (TaskState.RUNNING, True)])
+async def test_a_stopped_task_says_whether_its_container_was_started(
+    tmp_path: Path, desired: TaskState, was_started: bool
+) -> None:
+    async with running_agent(tmp_path, paths=NodePaths(tmp_path)) as node:
+        node.runtime.on_start = lambda id: node.runtime.kept[id].MergeFrom(pb.Container(started_at=1.0))
+        node.agent.assign(assigned("t1", desired))
+        await node.until("t1", desired)
+        node.agent.assign(assigned("t1", TaskState.SHUTDOWN))
+        await node.until("t1", TaskState.SHUTDOWN)
+        assert node.agent.statuses()["t1"].was_started is was_started
+
+
 async def test_docker_engine_is_not_asked_to_keep_files(tmp_path: Path) -> None:
     async with running_agent(tmp_path, paths=None) as node:
         node.agent.assign(successor())
