@@ -100,13 +100,18 @@ class ElectionHandler:
         self._context.may_campaign = True
         self._context.mark_linked_connected()
 
+    def send_timeout_now(self, node: RaftNode, term: int) -> None:
+        """Transfer leadership to `node`."""
+        self._elections.transfer_started(self._context.now)
+        self._context.post(node.id, TimeoutNow(term))
+
     def on_timeout_now(self, node: RaftNode, message: TimeoutNow) -> None:
         """Accept a leadership transfer, but only from the current leader."""
         leader = self._context.core.known_leader
         if leader is None or leader != node or not self._context.host.is_voter():
             return
         self._elections.transfer_term = message.term + 1
-        self._elections.transfer_announced()
+        self._elections.transfer_announced(self._context.now)
         self._context.deliver(node, {"type": "timeout_now", "term": message.term})
         self._campaign()
 

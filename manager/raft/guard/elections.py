@@ -26,6 +26,9 @@ PROBE_HEARTBEATS: Final = 1.5
 STALL_GRACE_SECONDS: Final = 4.0
 """For this long after a peer's last message, its kernel's TCP acknowledgements count as signs of life."""
 
+TRANSFER_TIMEOUTS: Final = 3
+"""After a leadership transfer, the successor has this many of the longest election timeouts to get elected."""
+
 GROWTH_SECONDS_MAX: Final = 6.0
 """The maximum growth of the election timeout's upper bound."""
 
@@ -61,6 +64,8 @@ class Elections:
         """Whether the stream to the leader has ended, and the leader has not been heard from since."""
         self.should_yield = False
         """Campaign later than all others, but still campaign: this member may be the only one with a complete log."""
+        self._abstains_until = float("-inf")
+        """This member has transferred leadership, and does not campaign before this time unless it hears a leader."""
         self._base_timeout = 0.0
         self._deadline = 0.0
         self._pre_vote_term = 0
@@ -106,6 +111,7 @@ class Elections:
         self._is_term_contested = True
         self._leader_heard_at = self._leader_alive_at = now
         self.suspects_leader = self._has_leader_resigned = False
+        self._abstains_until = now
         self._pre_vote_term = 0
         # Reuse the timeout drawn for this leadership: drawing a random number costs more than all the rest here.
         self._deadline = now + self._timeout
@@ -129,8 +135,18 @@ class Elections:
         self._deadline = min(self._deadline + seconds, now + self._timeout)
         self.backoff.stalled(seconds, now)
 
-    def transfer_announced(self) -> None:
-        """The leader has announced a leadership transfer."""
+    def transfer_started(self, now: float) -> None:
+        """This leader has told a successor to campaign, and must not compete with it.
+
+        A leader's timer has long expired, so it would campaign as soon as it learns of the successor's term. That may
+        be before the successor's vote request arrives, which waits for a disk.
+        """
+        _, high = self.election_seconds
+        self._abstains_until = now + TRANSFER_TIMEOUTS * high
+
+    def transfer_announced(self, now: float) -> None:
+        """The leader has told this member to campaign. Like any campaign, this one gets a whole election timeout."""
+        self.reset_timer(now)
         self._leader_heard_at = self._leader_alive_at = float("-inf")
         self._is_term_contested = False
 
@@ -156,7 +172,8 @@ class Elections:
         self._deadline = min(self._deadline, now + delay)
 
     def is_due(self, now: float) -> bool:
-        return now >= self._deadline + (2 * self._high * self.backoff.factor if self.should_yield else 0.0)
+        delay = 2 * self._high * self.backoff.factor if self.should_yield else 0.0
+        return now >= max(self._deadline + delay, self._abstains_until)
 
     def is_sticky(self, now: float) -> bool:
         """Whether a leader was heard so recently that this member must not help to depose it."""

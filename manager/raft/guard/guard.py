@@ -314,7 +314,7 @@ class Guard(Transport):  # type: ignore[misc]
         elif kind == "response_vote":
             self._election_handler.send_vote(node, message["term"])
         elif kind == "timeout_now":
-            self._context.post(node.id, TimeoutNow(message["term"]))
+            self._election_handler.send_timeout_now(node, message["term"])
         elif kind == "apply_command":
             # Commands are never forwarded (S13): the proposer gets NOT_LEADER at once.
             response = {"type": "apply_command_response", "request_id": message.get("request_id")}

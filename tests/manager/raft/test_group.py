@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from pyswarm.manager.raft.disk.state import FIRST_INDEX
 from pyswarm.manager.raft.disk.throttle import Throttle
+from pyswarm.manager.raft.guard import elections
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.records.codec import TermNotice
 from pyswarm.proto.errors import FailedPrecondition, NotLeader, OutcomeUnknown, SwarmError, Unavailable
@@ -274,12 +275,15 @@ async def test_a_member_that_cannot_be_reached_is_not_added(tmp_path: Path, monk
         assert leader.engine.members() == (leader.member,)
 
 
-async def test_leadership_is_handed_over_without_losing_a_write(tmp_path: Path) -> None:
+async def test_leadership_is_handed_over_without_losing_a_write(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async with raft_lab(tmp_path, 1) as lab:
         client = Client(lab)
         old = await lab.leader()
-        # A hand-over does not wait for an election timeout.
+        # A hand-over does not wait for an election timeout. Nobody campaigns unasked, however long a sync takes.
         lab.settings = PATIENT
+        monkeypatch.setattr(elections, "TRANSFER_TIMEOUTS", 100)
         for _ in range(2):
             await lab.join()
         writing = asyncio.ensure_future(client.write(old, 300))

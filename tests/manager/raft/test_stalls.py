@@ -212,6 +212,41 @@ def test_kills_and_leadership_transfers_do_not_lengthen_the_timeout() -> None:
     play(course)
 
 
+@pytest.mark.parametrize("members", [2, 3])
+@pytest.mark.parametrize("sync_seconds", [0.02, 0.15])
+def test_a_leader_that_has_handed_over_does_not_take_leadership_back(members: int, sync_seconds: float) -> None:
+    """It learns of the new term from the answer to a heartbeat, while the successor's vote request waits for a sync."""
+
+    async def course(group: Simulation) -> None:
+        await settled(group)
+        for host in group.hosts:
+            host.sync_seconds = sync_seconds
+        for _ in range(10):
+            old, (term,) = await ready_leader(group), terms(group)
+            await old.serve(process_of(old).engine.transfer_leadership())
+            await elapse(1.0 + group.rng.random())
+            assert await ready_leader(group) is not old
+            assert terms(group) == {term + 1}
+
+    play(course, members=members)
+
+
+@pytest.mark.parametrize(("is_elected", "at_most"), [(False, 3.0), (True, 0.5)])
+def test_a_leader_that_has_handed_over_leads_again_if_its_successor_dies(at_most: float, *, is_elected: bool) -> None:
+    async def course(group: Simulation) -> None:
+        old, (successor, other) = await settled(group)
+        process_of(other).engine._guard._election_handler.pre_campaign_if_due = lambda: None
+        successor.sync_seconds = 0.15
+        await old.serve(process_of(old).engine.transfer_leadership(successor.member))
+        if is_elected:
+            assert await ready_leader(group) is successor
+        kill(successor)
+        await elapse(at_most)
+        assert group.leader() is old
+
+    play(course)
+
+
 def test_messages_of_a_killed_leader_that_arrive_after_the_reset_do_not_delay_the_failover() -> None:
     async def course(group: Simulation) -> None:
         await settled(group)
