@@ -104,6 +104,8 @@ def _run_in_guest(command: list[str], scratch: Path) -> int:
     options = [
         "rootfstype=hostfs", "ro", f"init={init}", f"ubd0={disk}", f"mem={_MEMORY_BYTES}", f"uml_dir={scratch}",
         "seccomp=on", "cgroup_no_v1=all", "con=null", "con0=null,fd:1", "loglevel=2",
+        # libuv maps a ring if it can, and user-mode Linux has reported such a mapping as a "Bad page map".
+        "sysctl.kernel.io_uring_disabled=2",
     ]  # fmt: skip
     # After a crash, the folder's janitor finds the guest by this variable.
     subprocess.run([kernel, *options], stdin=subprocess.DEVNULL, env={"HOME": f"{scratch}/"}, check=False)
