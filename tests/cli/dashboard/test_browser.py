@@ -217,6 +217,8 @@ def test_the_place_in_a_long_list_survives_a_reload_and_back(
 ):
     cluster.create(*(a_node(f"many{number}") for number in range(120)))
     go(tab, server, "/events?show=node")
+    # The list grows at its top until the newest event has arrived.
+    expect(tab.get_by_role("link", name="many119", exact=True)).to_be_visible()
     link = tab.get_by_role("link", name="many20", exact=True)
     link.scroll_into_view_if_needed()
     tab.reload()
