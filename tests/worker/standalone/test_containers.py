@@ -293,5 +293,6 @@ async def test_http_and_tcp_checks_report_the_containers_health(
     id = own_node.pyswarm("run", *flags, IMAGE, "sh", "-c", "httpd -h /etc; exec sleep 1000").strip()
     own.made.append(id)
     await own.until(lambda: own.runtime_container(id), lambda seen: seen.health.status == "healthy")
-    own_node.pyswarm("exec", id, "killall", "httpd")
+    # The oldest is the listener. The others each serve a check, and may end before a signal reaches them.
+    own_node.pyswarm("exec", id, "sh", "-c", "kill $(pidof httpd | xargs -n 1 | sort -n | head -n 1)")
     await own.until(lambda: own.runtime_container(id), lambda seen: seen.health.status == "unhealthy")
