@@ -99,5 +99,6 @@ def test_as_real_root_the_socket_is_at_dockers_path_unless_that_is_taken(
         before, found, after = node.paths.config_file.read_text().partition('/m1"')
         assert found
         (tmp_path / "etc/pyswarm/config.toml").write_text(f'{before}/m1/installed"{after}')
-        done = node.host.run(*apart, "sh", "-c", AS_INSTALLED, "sh", str(tmp_path), IMAGE)
+        # The script starts a node twice, beside the host's own, which is slow in the guest of `make test-cgroup2`.
+        done = node.host.run(*apart, "sh", "-c", AS_INSTALLED, "sh", str(tmp_path), IMAGE, timeout_seconds=240)
     assert done.stdout.splitlines() == ["socket", "after its end: ", "another engine's"]
