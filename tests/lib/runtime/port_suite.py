@@ -224,7 +224,8 @@ class ProgramSuite(LifecycleSuite):
         missing = await execute("no-such-program")
         assert missing.exit_code in (126, 127)
         assert b"no-such-program" in missing.output
-        assert (await execute("sleep", "1000", seconds=1)).timed_out
+        # Docker Engine counts as unavailable unless it starts the program within this time.
+        assert (await execute("sleep", "1000", seconds=5)).timed_out
 
     async def test_logs_have_streams_long_lines_tail_since_and_until(self, subject: Subject) -> None:
         pause = "usleep 50000"

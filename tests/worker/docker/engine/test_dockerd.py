@@ -190,7 +190,7 @@ async def test_ports_limits_and_confinement_take_effect(
 async def test_a_command_that_hangs_is_not_started_again_until_it_ends(subject: Subject) -> None:
     await subject.serve("box")
     probe = ["sh", "-c", "echo >>/runs; until test -e /go; do usleep 20000; done"]
-    assert (await subject.runtime.execute("box", probe, timeout_seconds=1)).timed_out
+    assert (await subject.runtime.execute("box", probe, timeout_seconds=5)).timed_out
     assert (await subject.runtime.execute("box", probe, timeout_seconds=30)).timed_out
     release = ["sh", "-c", "wc -l </runs; touch /go"]
     assert (await subject.runtime.execute("box", release, timeout_seconds=30)).output == b"1\n"
